@@ -155,7 +155,7 @@ func TestBarrierIncludesPreviousHolders(t *testing.T) {
 		w.advance(500 * time.Millisecond)
 		fresh, _ := newTestView(t)
 		fresh.cfg.Now = w.clock.now
-		_, _ = fresh.recordHolders(w.log[len(w.log)-1], true)
+		_, _ = fresh.recordLoadedHolders(w.log[len(w.log)-1])
 		knows := slices.ContainsFunc(fresh.holders.activeAt(1000, w.clock.t), func(h Holder) bool {
 			return h.Boot == gone.barriers.self.Boot
 		})
@@ -174,10 +174,10 @@ func TestOnlyOwnRecordReleasesLease(t *testing.T) {
 	v, c := newTestView(t)
 	other := leaseClaim{Instance: "membership-n2", Boot: "other", Lease: 10 * time.Second, Token: "t"}
 	see := func(key string, released bool) bool {
-		_, _ = v.recordHolders(stream.Record{
+		_, _ = v.recordNewHolders(stream.Record{
 			Key: key, Revision: 1, At: c.t,
 			Value: encode(t, barrierRecord{V: stream.FirstLevel, Released: released, Claims: []leaseClaim{other}}),
-		}, false)
+		})
 		return len(v.holders.activeAt(9, c.t)) == 1
 	}
 	own := stream.BarrierPrefix + "membership-n2.other"
@@ -354,7 +354,7 @@ func TestClaimEncoding(t *testing.T) {
 		`{"v":6,"claims":["membership-n2 b 10s t"]}`:                                                              false,
 		`probe`: false,
 	} {
-		_, err := v.recordHolders(stream.Record{Key: sharedPrefix + "b-0", Revision: 1, Value: []byte(value)}, false)
+		_, err := v.recordNewHolders(stream.Record{Key: sharedPrefix + "b-0", Revision: 1, Value: []byte(value)})
 		if errors.Is(err, errUntrusted) != foreign {
 			t.Errorf("%s: %v", value, err)
 		}

@@ -79,7 +79,8 @@ func (c *leaseClaim) UnmarshalText(line []byte) (err error) {
 	}
 
 	*c = leaseClaim{Instance: fields[0], Boot: fields[1]}
-	if c.Lease, err = time.ParseDuration(fields[2]); err != nil || len(fields) == 3 {
+	c.Lease, err = time.ParseDuration(fields[2])
+	if err != nil || len(fields) == 3 {
 		return err
 	}
 
@@ -193,65 +194,79 @@ type renewStep struct {
 //     that wrote the last record, or to all services if that doesn't work.
 //   - Write that shared record, if it is this service's turn.
 func (b *barrierTracker) nextStep(now time.Time) renewStep {
-	// Each action that isn't due yet calls wakeWithin, so that the loop wakes up for the earliest of them.
-	nextWake := renewInterval
-	wakeWithin := func(d time.Duration) { nextWake = min(nextWake, max(d, time.Millisecond)) }
-
-	// Action 1: an on-demand barrier. Only one is in flight at a time, or many unknown clients could queue up barriers
-	// and slow everyone down. A barrier confirms nothing for callers that arrive after it started, so those share the
-	// next one.
+	// Sleep until the earliest action that isn't due yet.
+	sleep := renewInterval
 	if b.demandPending {
-		sinceDemand := now.Sub(b.demandStartedAt)
-		_, inFlight := b.inflight[b.demandToken]
-		switch {
-		case inFlight && sinceDemand < barrierTimeout: // wait for the previous barrier, until it counts as lost
-			wakeWithin(barrierTimeout - sinceDemand)
-		case sinceDemand < minBarrierInterval:
-			wakeWithin(minBarrierInterval - sinceDemand)
-		case b.backoffLeft(now) > 0: // the stream hasn't responded to the last write
-			wakeWithin(b.backoffLeft(now))
-		default:
+		wait := b.untilOnDemandBarrier(now)
+		if wait <= 0 {
 			return renewStep{startOnDemand: true}
 		}
+		sleep = min(sleep, wait)
+	}
+	if b.self.Lease == 0 { // no lease to renew
+		return renewStep{wait: max(sleep, time.Millisecond)}
 	}
 
-	if b.self.Lease == 0 {
-		return renewStep{wait: nextWake} // no lease to renew
-	}
-
-	// Action 2: a renewal request.
 	renewEvery := min(renewInterval, b.self.Lease/4)
-	waitingPeers := b.countRequestsBefore(now, "" /* from all other services */)
-	leaseAge := now.Sub(b.confirmedAt)
-	untilRetry := min(renewRetryInterval, renewEvery) - now.Sub(b.renewRequestedAt)
-	// All services renew at the same wall-clock ticks, say at each full second. A renewal is due at the first tick that
-	// is at least a quarter of an interval after the last renewal. So a renewal at 11.9 s, by a slow clock, is followed
-	// by one at 13 s and not at 12 s. renewAfter is the lease's age at that tick.
-	switch renewAfter := renewEvery/4 + bus.UntilNextTick(b.confirmedAt.Add(renewEvery/4), renewEvery); {
-	// The renewal isn't due, so wait. If peers are waiting, join them early, but no sooner than half an interval after
-	// this service's last request.
-	case leaseAge < renewAfter && (waitingPeers == 0 || now.Sub(b.renewRequestedAt) < renewEvery/2):
-		wakeWithin(renewAfter - leaseAge)
-		if waitingPeers > 0 {
-			wakeWithin(renewEvery/2 - now.Sub(b.renewRequestedAt))
-		}
-	case untilRetry > 0: // a request was sent a moment ago
-		wakeWithin(untilRetry)
-	default:
+	wait := b.untilRenewalRequest(now, renewEvery)
+	if wait <= 0 {
 		return renewStep{requestRenewal: true}
 	}
+	sleep = min(sleep, wait)
 
-	// Action 3: the shared record. This service writes it when its turn comes, provided that all of the following hold.
-	if _, inFlight := b.inflight[b.renewToken]; inFlight && // its own request is still unanswered
-		!b.waitingToWriteSince.IsZero() && // it sent that request to itself or to all, so it is a possible writer
-		b.servedRenewToken != b.renewToken { // it hasn't written a record for that request yet
+	if b.isWaitingToWriteShared() {
 		wait := max(b.writeTime(now, renewEvery).Sub(now), b.backoffLeft(now))
 		if wait <= 0 {
 			return renewStep{writeShared: true}
 		}
-		wakeWithin(wait)
+		sleep = min(sleep, wait)
 	}
-	return renewStep{wait: nextWake}
+	return renewStep{wait: max(sleep, time.Millisecond)}
+}
+
+// untilOnDemandBarrier returns how long the next on-demand barrier must wait. It is due if the result isn't positive.
+//
+// Only one is in flight at a time, or many unknown clients could queue up barriers and slow everyone down. A barrier
+// confirms nothing for callers that arrive after it started, so those share the next one.
+func (b *barrierTracker) untilOnDemandBarrier(now time.Time) time.Duration {
+	sinceDemand := now.Sub(b.demandStartedAt)
+	_, inFlight := b.inflight[b.demandToken]
+	switch {
+	case inFlight && sinceDemand < barrierTimeout: // wait for the previous barrier, until it counts as lost
+		return barrierTimeout - sinceDemand
+	case sinceDemand < minBarrierInterval:
+		return minBarrierInterval - sinceDemand
+	}
+	return b.backoffLeft(now) // positive if the stream hasn't responded to the last write
+}
+
+// untilRenewalRequest returns how long to wait before asking for the next renewal of a lease that is renewed at
+// intervals of renewEvery. The request is due if the result isn't positive.
+func (b *barrierTracker) untilRenewalRequest(now time.Time, renewEvery time.Duration) time.Duration {
+	// All services renew at the same wall-clock ticks, say at each full second. A renewal is due at the first tick that
+	// is at least a quarter of an interval after the last renewal. So a renewal at 11.9 s, by a slow clock, is followed
+	// by one at 13 s and not at 12 s. renewAfter is the lease's age at that tick.
+	renewAfter := renewEvery/4 + bus.UntilNextTick(b.confirmedAt.Add(renewEvery/4), renewEvery)
+	leaseAge := now.Sub(b.confirmedAt)
+	wait := renewAfter - leaseAge
+
+	// If peers are waiting, join them early, but no sooner than half an interval after this service's last request.
+	sinceRequest := now.Sub(b.renewRequestedAt)
+	if b.countRequestsBefore(now, "" /* from all other services */) > 0 {
+		wait = min(wait, renewEvery/2-sinceRequest)
+	}
+	if wait > 0 {
+		return wait
+	}
+	return min(renewRetryInterval, renewEvery) - sinceRequest // positive if a request was sent a moment ago
+}
+
+// isWaitingToWriteShared reports whether this service must write the shared barrier when its turn comes.
+func (b *barrierTracker) isWaitingToWriteShared() bool {
+	_, isUnanswered := b.inflight[b.renewToken]
+	isPossibleWriter := !b.waitingToWriteSince.IsZero() // it sent its request to itself or to all
+	hasWritten := b.servedRenewToken == b.renewToken
+	return isUnanswered && isPossibleWriter && !hasWritten
 }
 
 // writeTime returns when this service should write the shared record that renews all services' leases. Several services

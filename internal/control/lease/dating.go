@@ -57,43 +57,52 @@ func (d *barrierDater) localTime(r stream.Record, now time.Time) time.Time {
 	return now.Add(-age)
 }
 
-// addClaims notes which services hold a lease, according to b, a barrier (a record that renews leases) decoded from r.
-// A lease runs from when its barrier was stored, so the main task is to date r by this process's clock. loading is true
-// while the stream's existing records are being read, and false for a record that has just been written. The caller
-// holds mu.
-func (v *View) addClaims(b barrierRecord, r stream.Record, loading bool) {
+// addLoadedClaims notes which services hold a lease according to b, a barrier (a record that renews leases) decoded
+// from r, which was already in the stream. A lease runs from when its barrier was stored, which here only r's timestamp
+// can tell. The caller holds mu.
+func (v *View) addLoadedClaims(b barrierRecord, r stream.Record) {
 	now := v.cfg.Now()
 
-	// An existing record with a timestamp in the future can't be dated. Set it aside until a later record gives an
-	// upper bound. A record from before this View's own last barrier can be dropped instead: this is a reload, and the
-	// View noted its leases the first time.
-	if loading && isFromFuture(r, now) {
+	// A record with a timestamp in the future can't be dated. Set it aside until a later record gives an upper bound. A
+	// record from before this View's own last barrier can be dropped instead: this is a reload, and the View noted its
+	// leases the first time.
+	if isFromFuture(r, now) {
 		if r.Revision > v.dater.ownBarrierSeq {
 			v.dater.undated = append(v.dater.undated, loadedBarrier{b, r})
 		}
 		return
 	}
 
+	r.At = v.dater.localTime(r, now)
+	v.reliedOnTimestampsAt = now // so that writers allow for a wrong clock
+	v.holders.addBarrier(b, r, unknownStartSeq)
+}
+
+// addNewClaims notes which services hold a lease according to b, a barrier (a record that renews leases) decoded from
+// r, which has just been written. A lease runs from when its barrier was stored, so the main task is to date r by this
+// process's clock. The caller holds mu.
+func (v *View) addNewClaims(b barrierRecord, r stream.Record) {
+	now := v.cfg.Now()
+
 	// By default, go by the record's timestamp. The call also checks the stream's clock, so it is made even if the
 	// result is replaced below.
 	r.At = v.dater.localTime(r, now)
 
 	// The arrival time is better, because it trusts no other clock and is late only by the consumer's lag. It is used
-	// for new records, once the View has caught up and read back a barrier of its own. In all other cases, note that
-	// the View relied on a timestamp, so that writers allow for a wrong clock.
-	if !loading && !v.dater.ownBarrierAt.IsZero() {
+	// once the View has caught up and read back a barrier of its own.
+	if hasCaughtUp := !v.dater.ownBarrierAt.IsZero(); hasCaughtUp {
 		r.At = now
 	} else {
-		v.reliedOnTimestampsAt = now
+		v.reliedOnTimestampsAt = now // so that writers allow for a wrong clock
 	}
-	v.holders.addBarrier(b, r, loading)
+	v.holders.addBarrier(b, r, r.Revision)
 }
 
 // dateLoadedBarriers records the leases of the undated barriers, which were stored no later than at. The caller holds mu.
 func (v *View) dateLoadedBarriers(at time.Time) {
 	for _, b := range v.dater.undated {
 		b.stored.At = at
-		v.holders.addBarrier(b.barrierRecord, b.stored, true /* loading */)
+		v.holders.addBarrier(b.barrierRecord, b.stored, unknownStartSeq)
 	}
 	v.dater.undated = nil
 }

@@ -56,7 +56,8 @@ func (v *View) followStream(ctx context.Context) {
 		}
 	}()
 
-	for growingTimeout := urgentRequestTimeout; ctx.Err() == nil; {
+	growingTimeout := urgentRequestTimeout
+	for ctx.Err() == nil {
 		// Choose the request timeout. Just after a working feed has stopped, the lease is still valid but running out.
 		// That is urgent, so keep the timeout short, to leave time for retries. Otherwise, as at startup, double it
 		// with each attempt. It starts short because there may be no leader yet.
@@ -72,39 +73,13 @@ func (v *View) followStream(ctx context.Context) {
 			return
 		}
 
-		// The feed has stopped. isFeedLive still tells whether it had finished loading. No pause is needed if it had
-		// been working on another node, and either stalled or was stopped in favor of the local replica.
-		v.mu.Lock()
 		incompleteBefore := len(picker.incompleteNodes)
-		wasRemote := v.isFeedLive && node != v.feed.localNode
-		shouldRetryAtOnce := wasRemote && (errors.Is(err, errRemoteConsumer) || errors.Is(err, errFeedStalled))
-
-		// Tell the picker how this replica did.
-		if node != "" {
-			picker.recordFeedEnd(node, v.feed.localNode, v.isFeedLive, /* hadLoaded */
-				v.isFeedLive && v.feed.deliveredBarrier /* had also renewed the lease */, err)
-		}
-		if v.isFeedLive { // the feed worked until now, so reset the backoff and the timeout
+		hadLoaded, wasRemote := v.endFeed(node, err, &picker)
+		if hadLoaded { // the feed worked until now, so reset the backoff and the timeout
 			backoff = minReloadBackoff
 			lastWorkedAt = v.cfg.Now()
 			growingTimeout = urgentRequestTimeout
 		}
-
-		// Mark the View as having no feed.
-		v.isFeedLive = false
-		v.progress.loaded = 0
-		v.progress.total = 0
-
-		if errors.Is(err, errUntrusted) { // the records already read may be wrong too
-			v.dropLease(err.Error())
-			v.progress.gaveUp = true
-			v.progress.deadline = time.Time{}
-		}
-		if errors.Is(err, errRecordsLost) {
-			v.fault = err.Error()
-		}
-		v.wake()
-		v.mu.Unlock()
 
 		if errors.Is(err, errRemoteConsumer) {
 			v.log.Info("feed moves to the own node", "stream", usersStream, "from", node)
@@ -112,7 +87,9 @@ func (v *View) followStream(ctx context.Context) {
 			v.log.Warn("feed lost; reloading", "stream", usersStream, "err", err)
 		}
 
-		if shouldRetryAtOnce {
+		// No pause is needed if the feed had been working on another node, and either stalled or was stopped in favor
+		// of the local replica.
+		if hadLoaded && wasRemote && (errors.Is(err, errRemoteConsumer) || errors.Is(err, errFeedStalled)) {
 			continue
 		}
 		select {
@@ -120,12 +97,41 @@ func (v *View) followStream(ctx context.Context) {
 		case <-time.After(backoff/2 + mrand.N(backoff)): // a random pause, so that not all Views reload at once
 		}
 
-		// Double the backoff if this attempt meets both conditions below.
-		if (node != "" || !isUrgent) && // it began a load, which is costly for the cluster, or there is no hurry
-			len(picker.incompleteNodes) == incompleteBefore { // it made no progress by ruling out a replica
+		beganLoad := node != ""                                         // which is costly for the cluster
+		madeProgress := len(picker.incompleteNodes) != incompleteBefore // by ruling out a replica
+		if (beganLoad || !isUrgent) && !madeProgress {
 			backoff = min(2*backoff, maxReloadBackoff)
 		}
 	}
+}
+
+// endFeed marks the View as having no feed, after the feed from node's replica has stopped with err, and tells picker
+// how that replica did. node is "" if the feed got no consumer. It reports whether the feed had finished loading, and
+// whether node isn't the one to which this process was connected.
+func (v *View) endFeed(node string, err error, picker *replicaPicker) (hadLoaded, wasRemote bool) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+
+	hadLoaded = v.isFeedLive
+	if node != "" {
+		hadRenewedLease := hadLoaded && v.feed.deliveredBarrier
+		picker.recordFeedEnd(node, v.feed.localNode, hadLoaded, hadRenewedLease, err)
+	}
+
+	v.isFeedLive = false
+	v.progress.loaded = 0
+	v.progress.total = 0
+
+	if errors.Is(err, errUntrusted) { // the records already read may be wrong too
+		v.dropLease(err.Error())
+		v.progress.gaveUp = true
+		v.progress.deadline = time.Time{}
+	}
+	if errors.Is(err, errRecordsLost) {
+		v.fault = err.Error()
+	}
+	v.wake()
+	return hadLoaded, node != v.feed.localNode
 }
 
 // errUntrusted marks a consumer failure after which the records already read may be wrong too, so the lease is dropped
@@ -177,40 +183,13 @@ func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, isUrgent b
 		}
 	}()
 
-	// Look up the stream.
-	reqCtx, cancel := context.WithTimeout(ctx, reqTimeout)
-	defer cancel()
-	if v.streamHandle == nil { // caching the stream saves a request while the lease is running out
-		if v.streamHandle, err = stream.Find(reqCtx, v.js, usersStream); errors.Is(err, jetstream.ErrStreamNotFound) {
-			v.setFault(faultAbsent)
-		}
-		if err != nil {
-			return "", fmt.Errorf("stream %s: %w", usersStream, err)
-		}
-	}
-	usersHandle := v.streamHandle
-	// Get the stream's info, with the number of its keys. The load is later checked against that number, to detect
-	// missing records.
-	info, err := countKeys(reqCtx, usersHandle)
-	if errors.Is(err, jetstream.ErrStreamNotFound) { // the next attempt calls Find, which confirms whether the stream is really gone
-		v.streamHandle = nil
-	}
+	usersHandle, info, err := v.lookUpStream(ctx, reqTimeout)
 	if err != nil {
 		return "", fmt.Errorf("stream %s: %w", usersStream, err)
 	}
-
-	// Check that this is still the same stream, and that it is configured as expected.
-	level, err := stream.LevelOf(info.Config)
-	if err == nil {
-		err = stream.Check(info.Config)
-		if level < stream.OldestRunnableLevel {
-			v.setTooOld(err)
-		}
-	}
-	if err != nil {
+	if err := v.checkStreamConfig(info.Config); err != nil {
 		return "", fmt.Errorf("%w: %w", errUntrusted, err)
 	}
-	v.setStreamLevel(level)
 	if err := v.checkIdentity(info.Created); err != nil {
 		return "", err
 	}
@@ -237,7 +216,8 @@ func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, isUrgent b
 
 		openCtx, cancel := context.WithTimeout(ctx, openTimeout)
 		defer cancel()
-		if reader, err = stream.Open(openCtx, v.cfg.Conn, usersStream, preferredNode, feedConsumer()); err != nil {
+		reader, err = stream.Open(openCtx, v.cfg.Conn, usersStream, preferredNode, feedConsumer())
+		if err != nil {
 			return "", fmt.Errorf("stream %s: %w", usersStream, err)
 		}
 	}
@@ -249,15 +229,7 @@ func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, isUrgent b
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	if v.cfg.Lease != 0 && reader.Node != localNode && hasReplica(info.Cluster, localNode) {
-		// How soon to try depends on why the consumer isn't local.
-		switchDelay := localFeedDelay
-		switch {
-		case preferredNode == localNode: // it landed on another node by chance, so try soon
-		case picker.hasConfirmedLoss: // a replica has lost a record, so allow time for a repair
-			switchDelay = localFeedRepairDelay
-		default: // an earlier attempt failed
-			switchDelay = localFeedRetryDelay
-		}
+		switchDelay := picker.localSwitchDelay(preferredNode, localNode)
 		localOpener.Go(func() {
 			picker.localReader = v.openLocal(ctx, localNode, switchDelay)
 			if picker.localReader != nil {
@@ -266,10 +238,59 @@ func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, isUrgent b
 		})
 	}
 
-	return reader.Node, v.consume(ctx, activeFeed{
-		reader: reader, stop: stop, localNode: localNode, incompleteReplicas: incompleteReplicas,
-		isLossOnlySuspected: !picker.hasConfirmedLoss,
-	}, usersHandle, info, reqTimeout)
+	return reader.Node, v.consume(ctx, &feedLoad{
+		view: v,
+		feed: activeFeed{
+			reader: reader, stop: stop, localNode: localNode, incompleteReplicas: incompleteReplicas,
+			isLossOnlySuspected: !picker.hasConfirmedLoss,
+		},
+		usersHandle: usersHandle, infoBefore: info, minIdleTimeout: reqTimeout,
+	})
+}
+
+// lookUpStream returns the users stream and its info, with the number of its keys. The load is later checked against
+// that number, to detect missing records.
+func (v *View) lookUpStream(ctx context.Context, timeout time.Duration) (jetstream.Stream, *jetstream.StreamInfo, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	if v.streamHandle == nil { // caching the stream saves a request while the lease is running out
+		handle, err := stream.Find(ctx, v.js, usersStream)
+		if errors.Is(err, jetstream.ErrStreamNotFound) {
+			v.setFault(faultAbsent)
+		}
+		if err != nil {
+			return nil, nil, err
+		}
+		v.streamHandle = handle
+	}
+
+	info, err := countKeys(ctx, v.streamHandle)
+	if errors.Is(err, jetstream.ErrStreamNotFound) { // the next attempt calls Find, which confirms whether the stream is really gone
+		v.streamHandle = nil
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	return v.streamHandle, info, nil
+}
+
+// checkStreamConfig checks that the users stream is configured as expected, and notes its storage format level.
+func (v *View) checkStreamConfig(config jetstream.StreamConfig) error {
+	level, err := stream.LevelOf(config)
+	if err != nil {
+		return err
+	}
+
+	err = stream.Check(config)
+	if level < stream.OldestRunnableLevel {
+		v.setTooOld(err)
+	}
+	if err != nil {
+		return err
+	}
+	v.setStreamLevel(level)
+	return nil
 }
 
 // checkIdentity checks that the stream has not been recreated, by comparing created with the creation time that the View
@@ -292,137 +313,37 @@ func (v *View) checkIdentity(created time.Time) error {
 	return fmt.Errorf("%w: stream %s was made again at %s", errUntrusted, usersStream, created.Format(time.RFC3339Nano))
 }
 
-// consume fills the View, an in-memory copy of the access records, from feed's consumer of the users stream. It runs
-// until an error occurs or ctx is canceled, in two phases:
+// consume fills the View, an in-memory copy of the access records, from the consumer in load. It runs until an error
+// occurs or ctx is canceled, in two phases:
 //   - Loading: it reads all existing records into a new table, checks that none is missing, and installs the table in
 //     the View. If records are missing, it normally fails, so that the caller tries another replica.
 //   - Following: it applies each new record as it arrives.
-//
-// infoBeforeLoad is the stream's state before the consumer was opened. minLoadTimeout is the least time to wait for a
-// record while loading.
-func (v *View) consume(ctx context.Context, feed activeFeed, usersHandle jetstream.Stream, infoBeforeLoad *jetstream.StreamInfo, minLoadTimeout time.Duration) error {
-	data := viewData{Table: access.NewTable(v.cfg.Keep), created: infoBeforeLoad.Created}
-
-	// reader.Silence is how long the reader waits for a record before it fails. Shorten that while loading.
-	normalIdleTimeout := feed.reader.Silence
-	feed.reader.Silence = loadIdleTimeout
-
-	// Give up even sooner on the local replica, or in a short-lived process (Brief). The server may stop at a corrupt
-	// record that another node still has.
-	if feed.reader.Node == feed.localNode || v.cfg.Brief {
-		feed.reader.Silence = urgentRequestTimeout
-	}
-
-	// The caller raises minLoadTimeout after each failure, so that the load can finish even on a busy cluster.
-	feed.reader.Silence = max(feed.reader.Silence, minLoadTimeout)
-
-	loaded := uint64(0)
-	v.updateProgress(0, feed.reader.Pending)
-	loading := true
-	isCatchingUp := false      // the replica lacks records, but may only be lagging
-	behindSince := time.Time{} // when the replica was first found to be behind
-
-	missingRecordsError := func() error {
-		if data.lacksKnownRevision() {
-			return fmt.Errorf("%s: %w", feed.reader.Node, errConfirmedLoss)
-		}
-		return fmt.Errorf("%s: %w", feed.reader.Node, errRecordsLost)
-	}
-
-	// tryFinishLoad is called whenever the load has read all that the replica has. It has three outcomes:
-	//   - The data are good. It installs them, sets loading to false and returns nil.
-	//   - The replica is behind, but may catch up. It leaves loading true and returns nil.
-	//   - The replica is unusable. It returns an error.
-	tryFinishLoad := func() error {
-		// Look for lost records. The evidence is the View's previous data, the saved checkpoint, and the stream's key
-		// count.
-		data.findRegressions(&v.data) // only this goroutine changes v.data, so no lock is needed
-		v.mu.RLock()
-		data.applyCheckpoint(v.lossDetector.Checkpoint)
-		v.mu.RUnlock()
-		hasLostRecords := data.confirmLoss(infoBeforeLoad.State, func() (jetstream.StreamState, error) {
-			reqCtx, cancel := context.WithTimeout(ctx, stream.APITimeout)
-			defer cancel()
-			info, err := countKeys(reqCtx, usersHandle)
-			if err != nil {
-				return jetstream.StreamState{}, err
-			}
-			return info.State, nil
-		})
-		// A replica that hasn't reached the stream's last sequence has probably just rejoined. Treating it as corrupt
-		// would keep this process on another node for minutes, and make it depend on two nodes.
-		isCatchingUp = hasLostRecords && feed.incompleteReplicas == 0 && data.lastSeq < infoBeforeLoad.State.LastSeq
-
-		// Records are really lost. Fail if another replica is worth trying. If none is, go on without those records:
-		// mark their keys as unreadable, which denies the access that depends on them. Also fail if that can't be done.
-		if hasLostRecords && !isCatchingUp {
-			anotherMayBeComplete := feed.incompleteReplicas < stream.Replicas || // not all replicas have been ruled out
-				(feed.isLossOnlySuspected && data.lacksKnownRevision()) // this loss is certain, but the others were only suspected
-			if anotherMayBeComplete || !data.denyMissingKeys(ctx, v.cfg.Conn) {
-				return missingRecordsError()
-			}
-		}
-
-		// The data must also include the newest record that this process remembers, unless all replicas have been ruled
-		// out.
-		shouldAwaitRememberedRecord := feed.incompleteReplicas < stream.Replicas && data.lacksRecordAt(v.PersistedState().Record)
-
-		// Install the data if nothing stands in the way. installData returns false if they are older than the View's
-		// current data.
-		loading = isCatchingUp || shouldAwaitRememberedRecord || !v.installData(data, feed)
-		if !loading {
-			feed.reader.Silence = normalIdleTimeout // watchFeed notices a stalled consumer before this timeout
-			return nil
-		}
-
-		// The replica is behind. Give it loadIdleTimeout to catch up.
-		if behindSince.IsZero() {
-			behindSince = v.cfg.Now()
-			feed.reader.Silence = loadIdleTimeout
-		}
-		switch {
-		case v.cfg.Now().Sub(behindSince) <= loadIdleTimeout:
-			return nil
-		case shouldAwaitRememberedRecord:
-			return missingRecordsError()
-		}
-		return errReplicaBehind
-	}
-
-	// With nothing to read, the loop below wouldn't get to finish the load.
-	if feed.reader.Pending == 0 {
-		_ = tryFinishLoad() // a replica that is behind gets more time in the loop below
+func (v *View) consume(ctx context.Context, load *feedLoad) error {
+	reader := load.feed.reader
+	load.begin()
+	if reader.Pending == 0 { // with nothing to read, the loop below wouldn't get to finish the load
+		_ = load.tryFinish(ctx) // a replica that is behind gets more time in the loop below
 	}
 
 	prefix := stream.Subject(stream.Users, "")
-	for m, err := range feed.reader.Messages(ctx) {
+	for m, err := range reader.Messages(ctx) {
 		switch {
 		case errors.Is(err, stream.ErrForeign):
 			return fmt.Errorf("%w: stream %s: %w", errUntrusted, usersStream, err)
-		case isCatchingUp && errors.Is(err, nats.ErrTimeout): // no more records arrive, so the replica was not just catching up
-			return missingRecordsError()
+		case load.isCatchingUp && errors.Is(err, nats.ErrTimeout): // no more records arrive, so the replica was not just catching up
+			return load.missingRecordsError()
 		case err != nil:
 			return fmt.Errorf("stream %s: %w", usersStream, err)
 		}
 
 		r := m.Record(prefix)
-
-		// Phase 1: loading.
-		if loading {
-			if err := v.loadRecord(&data, r); err != nil {
+		if !load.isInstalled {
+			if err := load.add(ctx, r, m.Pending); err != nil {
 				return err
-			}
-			loaded++
-			v.updateProgress(loaded, m.Pending)
-			if m.Pending == 0 {
-				if err := tryFinishLoad(); err != nil {
-					return err
-				}
 			}
 			continue
 		}
 
-		// Phase 2: following.
 		if err := v.applyRecord(r, m.Header.Get(WriterHeader)); err != nil {
 			return err
 		}

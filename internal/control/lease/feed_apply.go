@@ -15,6 +15,11 @@ func (d *viewData) advance(r stream.Record) {
 	d.lastTime = r.At
 }
 
+// position returns how far d has read the stream, as seen by node.
+func (d *viewData) position(node string) StreamPosition {
+	return StreamPosition{Created: d.created, Seq: d.lastSeq, At: d.lastTime, By: node}
+}
+
 // loadRecord processes r, one entry of the users stream, during a load. An access record is added to data, the copy
 // that is being built. The stream also contains barriers, the entries with which services renew their leases. Those
 // update the View's list of lease holders.
@@ -44,7 +49,7 @@ func (v *View) loadRecord(data *viewData, r stream.Record) error {
 	}
 
 	// r is a barrier. Note the leases in it. If it is unreadable, barrier is empty.
-	barrier, formatErr := v.recordHolders(r, true /* loading */)
+	barrier, formatErr := v.recordLoadedHolders(r)
 
 	// A barrier carries the sum of the record revisions that its writer had seen, which reveals records missing from
 	// data.
@@ -106,7 +111,7 @@ func (v *View) installData(data viewData, feed activeFeed) bool {
 
 	// Tell the detector of lost records how far the stream has got.
 	v.lossDetector.trackNewestRecord(&v.data)
-	v.lossDetector.observePosition(StreamPosition{data.created, data.lastSeq, data.lastTime, v.cfg.Node, "" /* Key */})
+	v.lossDetector.observePosition(data.position(v.cfg.Node))
 
 	// Drop what was derived from the previous copy: the cached permissions, and the reason given for having no lease.
 	clear(v.accessCache)
@@ -133,7 +138,7 @@ func (v *View) installData(data viewData, feed activeFeed) bool {
 func (v *View) applyRecord(r stream.Record, writer string) error {
 	v.mu.Lock()
 	v.data.advance(r)
-	v.lossDetector.observePosition(StreamPosition{v.data.created, r.Revision, r.At, v.cfg.Node, ""})
+	v.lossDetector.observePosition(v.data.position(v.cfg.Node))
 	v.feed.lastRecordAt = v.cfg.Now()
 
 	if r.Key == rollbackKey {

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"testing"
 	"time"
-
-	"unibus.internal/internal/natsd/stream"
 )
 
 // Only a change to a cluster's first stream is confirmed while the stream is younger than a lease, and even that change
@@ -29,7 +27,7 @@ func TestOnlyTheFirstStreamSkipsTheWaitForOldLeases(t *testing.T) {
 		v.SetFirstStream(c.firstStream)
 		if c.hasHolder {
 			claim := leaseClaim{Instance: "authcallout-n2", Boot: "peer", Lease: MaxLease}
-			v.holders.addClaim(claim, stream.Record{Revision: 1, At: clock.t}, false /* released */, false /* loading */)
+			v.holders.addClaim(claim, clock.t, 1)
 		}
 
 		// With a canceled context, Wait reports whom it would have waited for.

@@ -74,20 +74,31 @@ func (hs holderSet) activeAt(seq uint64, at time.Time) []Holder {
 	return holders
 }
 
+// unknownStartSeq stands for the sequence of a barrier that was already in the stream when the View began to read it.
+// Such a record may have overwritten older ones, so its processes may have started at any time.
+const unknownStartSeq = 1
+
 // addBarrier records the lease claims in the barrier b, which was decoded from r. A process's own record may claim only
-// its own lease, whereas a shared record may claim any. r.At is by this process's clock.
-func (hs holderSet) addBarrier(b barrierRecord, r stream.Record, loading bool) {
-	for _, c := range b.Claims {
-		if isOwnRecord := r.Key == c.ownKey(); isOwnRecord || strings.HasPrefix(r.Key, sharedPrefix) {
-			hs.addClaim(c, r, isOwnRecord && b.Released, loading) // only a process itself can release its lease, and only once
+// its own lease, whereas a shared record may claim any. r.At is by this process's clock. seq is the earliest sequence
+// at which these processes may have renewed: r's own, or unknownStartSeq.
+func (hs holderSet) addBarrier(b barrierRecord, r stream.Record, seq uint64) {
+	isShared := strings.HasPrefix(r.Key, sharedPrefix)
+	for _, claim := range b.Claims {
+		isOwnRecord := r.Key == claim.ownKey()
+		if !isOwnRecord && !isShared {
+			continue
+		}
+
+		h := hs.addClaim(claim, r.At, seq)
+		if isOwnRecord && b.Released && h.releasedAt.IsZero() { // only a process itself can release its lease, and only once
+			h.releasedAt = r.At
 		}
 	}
 }
 
-// addClaim notes that a service process has renewed its lease. claim is that process's entry in r, a renewal record
-// (barrier) from the stream. released says that the process has given up its lease instead. loading is true if r was
-// already in the stream when the View began to read it.
-func (hs holderSet) addClaim(claim leaseClaim, r stream.Record, released, loading bool) {
+// addClaim notes that a service process has renewed its lease, and returns that process's state. claim is its entry in
+// a renewal record (barrier) that was stored at storedAt, and no earlier than at sequence seq.
+func (hs holderSet) addClaim(claim leaseClaim, storedAt time.Time, seq uint64) *holderState {
 	h := hs[claim.Boot] // Boot identifies one run of a process
 	if h == nil {
 		h = &holderState{}
@@ -96,24 +107,17 @@ func (hs holderSet) addClaim(claim leaseClaim, r stream.Record, released, loadin
 		// Take the opportunity to forget processes that haven't renewed for a long time. The entry just added has no
 		// renewal time yet, and so stays.
 		maps.DeleteFunc(hs, func(_ string, other *holderState) bool {
-			return !other.lastBarrierAt.IsZero() && r.At.Sub(other.lastBarrierAt) > barrierTTL
+			return !other.lastBarrierAt.IsZero() && storedAt.Sub(other.lastBarrierAt) > barrierTTL
 		})
 	}
 
 	h.leaseClaim = claim
-	if released && h.releasedAt.IsZero() {
-		h.releasedAt = r.At
-	}
 
 	// A renewal record overwrites the previous one, so it repeats earlier claims that are still valid. For those, Age
 	// is the time since the real renewal. Otherwise it is 0.
-	renewedAt := r.At.Add(-claim.Age)
+	renewedAt := storedAt.Add(-claim.Age)
 
 	// Track the process's first renewal. Writers don't wait for a process that started after their change.
-	seq := r.Revision
-	if loading {
-		seq = 1 // a loaded record may have overwritten older ones, so the process may have started at any time
-	}
 	if h.firstRenewalSeq == 0 || seq < h.firstRenewalSeq {
 		h.firstRenewalSeq = seq
 	}
@@ -125,6 +129,7 @@ func (hs holderSet) addClaim(claim leaseClaim, r stream.Record, released, loadin
 	if renewedAt.After(h.lastBarrierAt) {
 		h.lastBarrierAt = renewedAt
 	}
+	return h
 }
 
 // Holders returns the service processes that currently have a lease, as far as this View knows, sorted by instance name.
@@ -135,49 +140,72 @@ func (v *View) Holders() []Holder {
 	return v.holders.filter(func(h *holderState) bool { return h.leaseLeftAt(now) > 0 })
 }
 
-// recordHolders processes r, a barrier: a record with which services renew their leases. It notes who holds a lease, at
-// which storage format level the services write, and who wrote r. It returns the decoded record.
-//
-// It returns an error if r is malformed, or comes from a running service whose format this build doesn't support.
-// loading is true while the stream's existing records are being read. The caller holds mu.
-func (v *View) recordHolders(r stream.Record, loading bool) (barrier barrierRecord, decodeErr error) {
+// recordLoadedHolders notes the leases in r, a barrier that was already in the stream when the View began to read it,
+// and returns the decoded barrier. Its storage format level is ignored, because it may be left over from an aborted
+// upgrade. The caller holds mu.
+func (v *View) recordLoadedHolders(r stream.Record) (barrierRecord, error) {
+	barrier, isRelevant, err := decodeBarrier(r)
+	if err != nil || !isRelevant {
+		return barrierRecord{}, err
+	}
+
+	v.addLoadedClaims(barrier, r)
+	v.noteSharedWriter(r.Key)
+	return barrier, nil
+}
+
+// recordNewHolders notes the leases and the storage format level in r, a barrier that has just been written, and
+// returns the decoded barrier. The caller holds mu.
+func (v *View) recordNewHolders(r stream.Record) (barrierRecord, error) {
+	barrier, isRelevant, err := decodeBarrier(r)
+	if err != nil || !isRelevant {
+		return barrierRecord{}, err
+	}
+
+	oldLevel := v.levels.confirmedLevel
+	v.levels.observe(barrier.V)
+	if v.levels.confirmedLevel != oldLevel {
+		clear(v.accessCache) // a new level can add permissions
+		v.wake()
+	}
+
+	v.addNewClaims(barrier, r)
+	v.noteSharedWriter(r.Key)
+	return barrier, nil
+}
+
+// decodeBarrier decodes r, a record with which services renew their leases. isRelevant is false for a record that says
+// nothing about a running service. It returns errUntrusted if r is malformed, or comes from a running service whose
+// format this build doesn't support.
+func decodeBarrier(r stream.Record) (barrier barrierRecord, isRelevant bool, err error) {
 	// barrier.V is the writer's storage format level. Look at it before the decoding error, because a record in an
 	// unknown format may decode only in part.
-	decodeErr = json.Unmarshal(r.Value, &barrier)
-	if barrier.V == 0 { // not a barrier, but another kind of marker, such as a write test
-		return barrierRecord{}, nil
-	}
-
+	decodeErr := json.Unmarshal(r.Value, &barrier)
 	isSupported := stream.FirstLevel <= barrier.V && barrier.V <= stream.NewestLevel
-	if !isSupported && barrier.Released { // that service has stopped, so its format doesn't matter
-		return barrierRecord{}, nil
+
+	switch {
+	case barrier.V == 0: // not a barrier, but another kind of marker, such as a write test
+		return barrierRecord{}, false, nil
+	case !isSupported && barrier.Released: // that service has stopped, so its format doesn't matter
+		return barrierRecord{}, false, nil
+	case !isSupported || decodeErr != nil: // a record that doesn't decode is treated as an unknown format too
+		return barrierRecord{}, false, fmt.Errorf(
+			"%w: %s writes at level %d, and this build knows %d to %d: install the release that the other nodes run",
+			errUntrusted, strings.TrimPrefix(r.Key, stream.BarrierPrefix), barrier.V, stream.FirstLevel, stream.NewestLevel)
 	}
-	if !isSupported || decodeErr != nil { // a record that doesn't decode is treated as an unknown format too
-		return barrierRecord{}, fmt.Errorf("%w: %s writes at level %d, and this build knows %d to %d: install the release that the other nodes run",
-			errUntrusted,
-			strings.TrimPrefix(r.Key, stream.BarrierPrefix), barrier.V, stream.FirstLevel, stream.NewestLevel)
+	return barrier, true, nil
+}
+
+// noteSharedWriter remembers who wrote the barrier under key, if that barrier renews several services' leases at once.
+// Renewal requests go to the service that wrote the last such record. The caller holds mu.
+func (v *View) noteSharedWriter(key string) {
+	suffix, isShared := strings.CutPrefix(key, sharedPrefix) // "<boot ID of the writer>-<n>"
+	if !isShared {
+		return
 	}
 
-	// Track the storage format level at which the services write. Ignore the barriers of the initial load, which may be
-	// left over from an aborted upgrade.
-	if !loading {
-		oldLevel := v.levels.confirmedLevel
-
-		// observe may raise confirmedLevel, the level that the cluster is known to use.
-		if v.levels.observe(barrier.V); v.levels.confirmedLevel != oldLevel {
-			clear(v.accessCache) // a new level can add permissions
-			v.wake()
-		}
+	writerBoot, _, _ := strings.Cut(suffix, "-")
+	if writer := v.holders[writerBoot]; writer != nil {
+		v.barriers.lastWriter = writer.Instance
 	}
-	v.addClaims(barrier, r, loading)
-
-	// Most barriers are shared, and renew several services' leases at once. Remember who wrote the last such record,
-	// because renewal requests go to that service. Its key is sharedPrefix + "<boot ID>-<n>", where the boot ID
-	// identifies the writing process.
-	writerBoot, isShared := strings.CutPrefix(r.Key, sharedPrefix)
-	writerBoot, _, _ = strings.Cut(writerBoot, "-")
-	if h := v.holders[writerBoot]; isShared && h != nil {
-		v.barriers.lastWriter = h.Instance
-	}
-	return barrier, nil
 }

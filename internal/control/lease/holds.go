@@ -102,7 +102,8 @@ func (h *hold) release() {
 
 		var ready []*pendingAck
 		for _, ack := range h.pendingAcks {
-			if ack.remaining--; ack.remaining == 0 {
+			ack.remaining--
+			if ack.remaining == 0 {
 				ready = append(ready, ack)
 			}
 		}
@@ -155,7 +156,8 @@ func (s *holdSet) markReady(acks ...*pendingAck) (ready []*pendingAck) {
 			continue
 		}
 		ack.enforced = true
-		if ack.remaining--; ack.remaining == 0 {
+		ack.remaining--
+		if ack.remaining == 0 {
 			ready = append(ready, ack)
 		}
 	}
@@ -199,7 +201,9 @@ func (v *View) sendToWriters(acks []*pendingAck) {
 
 	for _, ack := range acks {
 		if ack.releasedBoot != "" { // a release of the lease
-			announceRelease(v, ack.releasedBoot)
+			if err := v.announceRelease(ack.releasedBoot); err != nil {
+				v.log.Warn("the others wait for the end of our lease", "err", err)
+			}
 			continue
 		}
 
@@ -209,15 +213,21 @@ func (v *View) sendToWriters(acks []*pendingAck) {
 			continue
 		}
 
-		value, err := json.Marshal(ackMessage{
-			V: 1, Instance: v.Instance(), Boot: boot,
-			Created: ack.created, Key: ack.change.Key, Revision: ack.change.Revision, EnforcementResult: ack.outcome,
-		})
-		if err == nil {
-			err = v.cfg.Conn.Publish(ackPrefix+cmp.Or(ack.writer, allInstances)+"."+boot, value) // to the writer of the change, or to all if none is named
-		}
-		if err != nil {
+		if err := v.publishAck(ack, boot); err != nil {
 			v.log.Warn("acknowledgement not sent; the writer waits for our lease", "key", ack.change.Key, "err", err)
 		}
 	}
+}
+
+// publishAck sends ack to the writer of the change, or to all services if it names none. boot identifies this run of
+// the process.
+func (v *View) publishAck(ack *pendingAck, boot string) error {
+	value, err := json.Marshal(ackMessage{
+		V: 1, Instance: v.Instance(), Boot: boot,
+		Created: ack.created, Key: ack.change.Key, Revision: ack.change.Revision, EnforcementResult: ack.outcome,
+	})
+	if err != nil {
+		return err
+	}
+	return v.cfg.Conn.Publish(ackPrefix+cmp.Or(ack.writer, allInstances)+"."+boot, value)
 }

@@ -14,10 +14,14 @@ func TestLevelNeedsMetadataAndBarrier(t *testing.T) {
 	v.levels = levelState{inMetadata: 6, confirmedLevel: 6} // a raise needs two known levels, and only the newest is runnable
 	see := func(level stream.Level, loading bool) stream.Level {
 		r := barrierRecord{V: level, Claims: []leaseClaim{{Instance: "membership-n2", Boot: "other_7", Lease: MaxLease, Token: "t"}}}
-		if _, err := v.recordHolders(stream.Record{
+		record := v.recordNewHolders
+		if loading {
+			record = v.recordLoadedHolders
+		}
+		if _, err := record(stream.Record{
 			Key: sharedPrefix + "other_7-1", Revision: 1, At: c.t,
 			Value: encode(t, r),
-		}, loading); err != nil {
+		}); err != nil {
 			t.Fatal(err)
 		}
 		return v.Level()
@@ -45,7 +49,7 @@ func TestLevelNeedsMetadataAndBarrier(t *testing.T) {
 		V:      stream.NewestLevel + 1,
 		Claims: []leaseClaim{{Instance: "membership-n3", Boot: "later_10", Lease: MaxLease, Token: "t"}},
 	})
-	if _, err := v.recordHolders(stream.Record{Key: sharedPrefix + "later_10-1", Revision: 2, At: c.t, Value: later}, false); err == nil {
+	if _, err := v.recordNewHolders(stream.Record{Key: sharedPrefix + "later_10-1", Revision: 2, At: c.t, Value: later}); err == nil {
 		t.Error("a service goes on beside one whose records it cannot read")
 	}
 }

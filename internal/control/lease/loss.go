@@ -135,7 +135,7 @@ func (v *View) stopForLostRecords(loaded *viewData) {
 	}
 
 	// Second kind (Damage): the stream has its end, but records in the middle are lost. Report how far it reaches.
-	v.stopForRollback(rollbackRecord{Seen: StreamPosition{loaded.created, loaded.lastSeq, loaded.lastTime, v.cfg.Node, "" /* Key */}, Damage: true})
+	v.stopForRollback(rollbackRecord{Seen: loaded.position(v.cfg.Node), Damage: true})
 }
 
 // describeDamage returns the message that tells an operator that records in the middle of the stream are lost.

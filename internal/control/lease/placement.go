@@ -135,6 +135,18 @@ func (p *replicaPicker) recordFeedEnd(node, localNode string, hadLoaded, deliver
 	}
 }
 
+// localSwitchDelay returns how soon a feed on another node should try to move to localNode. That depends on why it
+// isn't local. preferredNode is the node that was chosen for it.
+func (p *replicaPicker) localSwitchDelay(preferredNode, localNode string) time.Duration {
+	switch {
+	case preferredNode == localNode: // it landed on another node by chance, so try soon
+		return localFeedDelay
+	case p.hasConfirmedLoss: // a replica has lost a record, so allow time for a repair
+		return localFeedRepairDelay
+	}
+	return localFeedRetryDelay // an earlier attempt failed
+}
+
 // takeLocalReader removes and returns the consumer that was opened in advance on the local node, or nil. The caller must close
 // it.
 func (p *replicaPicker) takeLocalReader() (r *stream.Reader) {

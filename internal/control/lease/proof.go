@@ -151,16 +151,7 @@ func (p *changeProof) wait(ctx context.Context, revision uint64, committedAt tim
 	// If the stream was created only moments ago, services that it has never seen may still hold leases, until
 	// unknownLeasesEnd. Normally that time is long past.
 	holders, unknownLeasesEnd := v.holdersBefore(revision)
-
-	// Work out when each known lease expires at the latest. There are two upper bounds, so use the earlier: a full
-	// lease after the change, or the lease's remaining time counted from now.
-	for i, waitStart := 0, v.cfg.Now(); i < len(holders); i++ {
-		h := &holders[i]
-		h.leaseExpiry = committedAt.Add(h.Lease)
-		if expiry := waitStart.Add(h.leaseLeft); expiry.Before(h.leaseExpiry) {
-			h.leaseExpiry = expiry
-		}
-	}
+	setLeaseExpiries(holders, committedAt, v.cfg.Now())
 
 	result := Proven{Holders: len(holders)}
 	reported := map[string]bool{}
@@ -199,7 +190,9 @@ func (p *changeProof) wait(ctx context.Context, revision uint64, committedAt tim
 		// Time has passed without an acknowledgement, so report each slow holder, once. Boot identifies a holder's
 		// process.
 		pending, _ = p.pendingHolders(revision, holders, committedAt)
-		if left := unknownLeasesEnd.Sub(v.cfg.Now()); len(pending) == 0 && left > 0 && !reported[unknownHolders.Boot] {
+		left := unknownLeasesEnd.Sub(v.cfg.Now())
+		waitsOnlyForUnknown := len(pending) == 0 && left > 0
+		if waitsOnlyForUnknown && !reported[unknownHolders.Boot] {
 			reported[unknownHolders.Boot] = true
 			onWait(unknownHolders, left)
 		}
@@ -208,6 +201,18 @@ func (p *changeProof) wait(ctx context.Context, revision uint64, committedAt tim
 				reported[h.Boot] = true
 				onWait(h, h.leaseExpiry.Add(ProofMargin).Sub(v.cfg.Now()))
 			}
+		}
+	}
+}
+
+// setLeaseExpiries works out when the lease of each holder expires at the latest. There are two upper bounds, so it
+// uses the earlier: a full lease after the change was committed, or the lease's remaining time counted from now.
+func setLeaseExpiries(holders []Holder, committedAt, now time.Time) {
+	for i := range holders {
+		h := &holders[i]
+		h.leaseExpiry = committedAt.Add(h.Lease)
+		if expiry := now.Add(h.leaseLeft); expiry.Before(h.leaseExpiry) {
+			h.leaseExpiry = expiry
 		}
 	}
 }

@@ -139,16 +139,7 @@ func (v *View) LeasedSnapshot() (_ Snapshot, isCurrent bool) {
 //
 // When ctx is canceled, keepLease releases the lease, so that writers don't wait for this process.
 func (v *View) keepLease(ctx context.Context) {
-	// Subscribe to JetStream's acknowledgements of this process's barriers.
-	handlers := map[string]nats.MsgHandler{v.barriers.inbox + ".*": v.handleBarrierAck}
-
-	// A View that takes a lease also receives other services' renewal requests and stream positions.
-	if v.cfg.Lease != 0 {
-		handlers[requestPrefix+allInstances+".*"] = v.handleRenewRequest
-		handlers[requestPrefix+v.Instance()+".*"] = v.handleRenewRequest
-		handlers[requestPrefix+positionRecipient+".*"] = func(m *nats.Msg) { handlePosition(v, m) }
-	}
-	for subject, handler := range handlers {
+	for subject, handler := range v.leaseHandlers() {
 		sub, err := v.cfg.Conn.Subscribe(subject, handler)
 		if err != nil {
 			v.log.Error("cannot listen", "subject", subject, "err", err)
@@ -171,23 +162,11 @@ func (v *View) keepLease(ctx context.Context) {
 		case <-timer.C:
 		}
 
-		// Under the lock, look at the View's state, and decide on the next step. A step is either an action or a time
-		// to sleep.
 		server := v.cfg.Conn.ConnectedServerName() // called without mu, because it waits for a running dial
 		v.mu.Lock()
 		now := v.cfg.Now()
-		v.watchFeed(now, server)               // restarts the consumer if it has stalled
-		step := renewStep{wait: renewInterval} // just sleep until the records are loaded and confirmed: see first_lease.go
-		if v.isFeedLive && !v.updateFirstLeaseDelay(now) {
-			step = v.barriers.nextStep(now)
-		}
-
-		// Wake up sooner if a consumer on another node seems to be stalling: it is silent although a barrier is waiting
-		// to be read.
-		if len(v.barriers.unreadBarriers) > 0 && v.feed.isRemoteIdle(now) {
-			step.wait = min(step.wait, remoteFeedStallTimeout/4)
-		}
-
+		v.watchFeed(now, server) // restarts the consumer if it has stalled
+		step := v.chooseStep(now)
 		unreportedLoss := v.unreportedLoss()
 		leaseExpiry, hasLease := v.leaseLocked()
 		if hasLease {
@@ -224,6 +203,37 @@ func (v *View) keepLease(ctx context.Context) {
 		}
 		timer.Reset(step.wait) // zero after an action, so the loop continues immediately
 	}
+}
+
+// leaseHandlers returns the message handlers that the lease renewal loop needs, by subject.
+func (v *View) leaseHandlers() map[string]nats.MsgHandler {
+	// JetStream acknowledges this process's barriers to its inbox.
+	handlers := map[string]nats.MsgHandler{v.barriers.inbox + ".*": v.handleBarrierAck}
+
+	// A View that takes a lease also receives other services' renewal requests and stream positions.
+	if v.cfg.Lease != 0 {
+		handlers[requestPrefix+allInstances+".*"] = v.handleRenewRequest
+		handlers[requestPrefix+v.Instance()+".*"] = v.handleRenewRequest
+		handlers[requestPrefix+positionRecipient+".*"] = func(m *nats.Msg) { handlePosition(v, m) }
+	}
+	return handlers
+}
+
+// chooseStep returns the next step of the lease renewal loop: an action, or a time to sleep. The caller holds mu.
+func (v *View) chooseStep(now time.Time) renewStep {
+	step := renewStep{wait: renewInterval} // just sleep until the records are loaded and confirmed: see first_lease.go
+	if v.isFeedLive {
+		if isDelayed := v.updateFirstLeaseDelay(now); !isDelayed {
+			step = v.barriers.nextStep(now)
+		}
+	}
+
+	// Wake up sooner if a consumer on another node seems to be stalling: it is silent although a barrier is waiting to
+	// be read.
+	if len(v.barriers.unreadBarriers) > 0 && v.feed.isRemoteIdle(now) {
+		step.wait = min(step.wait, remoteFeedStallTimeout/4)
+	}
+	return step
 }
 
 // runStep performs the action that the lease renewal loop has chosen. A lease is renewed with a barrier: a record with
@@ -357,25 +367,12 @@ func (v *View) handleBarrierAck(m *nats.Msg) {
 // isConfirmed is true if the barrier had a token that this process was waiting for. The View then contains every change
 // from before that token was issued. An error means that the consumer must be replaced. The caller holds mu.
 func (v *View) handleBarrier(r stream.Record) (isConfirmed bool, err error) {
-	barrier, err := v.recordHolders(r, false /* loading */)
+	barrier, err := v.recordNewHolders(r)
 	if err != nil {
 		return false, err
 	}
-
-	// Check for lost records. The View's record revisions must add up to at least the sum in the barrier, and the sum
-	// that this service has saved as a checkpoint.
-	v.data.applyBarrierSum(barrier)
-	v.data.applyCheckpoint(v.lossDetector.Checkpoint)
-	switch {
-	case !v.data.lacksKnownRevision(): // nothing is missing
-	// Fail so that another replica is loaded, unless all replicas are known for certain to be incomplete.
-	case v.feed.incompleteReplicas < stream.Replicas || v.feed.isLossOnlySuspected:
-		v.dropLease(errRecordsLost.Error())
-		return false, errConfirmedLoss
-	// No replica has the records. Stop making access decisions, but keep reading the stream, where an operator's
-	// acceptance of the loss will arrive.
-	default:
-		v.stopForLostRecords(&v.data)
+	if err := v.checkForLostRecords(barrier); err != nil {
+		return false, err
 	}
 
 	// The barrier may be the one that a starting service is waiting for.
@@ -398,33 +395,65 @@ func (v *View) handleBarrier(r stream.Record) (isConfirmed bool, err error) {
 			continue
 		}
 
-		// This claim is our own. First check that the stream hasn't been rolled back. If it has, stopForRollback blocks
-		// the lease until an operator accepts the loss, even though the barrier is processed below. Seen is the
-		// position that has vanished.
-		if v.cfg.Lease != 0 {
-			switch {
-			case v.barriers.isSeqReused(claim.Token, r.Revision): // the barrier got a sequence number that was already used
-				v.stopForRollback(rollbackRecord{Seen: v.lossDetector.Newest}) // the furthest position seen in the stream
-			case v.lossDetector.recordMissing: // the newest access record that this service has seen is gone
-				v.stopForRollback(rollbackRecord{Seen: v.lossDetector.Record})
-			}
-		}
-
-		// Renew the lease.
-		wasAwaited, err := v.barriers.markDelivered(claim.Token, r.At, now)
-		if err != nil { // the stream's clock and the local clock differ too much
-			v.dater.isStreamClockWrong = true
+		wasAwaited, err := v.handleOwnToken(claim.Token, r, now)
+		if err != nil {
 			return false, err
 		}
-		if wasAwaited {
-			// Use this barrier as the reference for checking the timestamps of later ones.
-			v.dater = barrierDater{ownBarrierSeq: r.Revision, ownBarrierAt: v.barriers.confirmedAt}
-			v.feed.deliveredBarrier = true
-			isConfirmed = true
-
-			// Prepare the explanation for the next outage. View.Fault reports it only while there is no lease.
-			v.fault = "no barrier within the lease"
-		}
+		isConfirmed = isConfirmed || wasAwaited
 	}
 	return isConfirmed, nil
+}
+
+// checkForLostRecords checks that the View's record revisions add up to at least the sum in barrier, and the sum that
+// this service has saved as a checkpoint. If they don't, it ends the lease. An error means that another replica should
+// be loaded. The caller holds mu.
+func (v *View) checkForLostRecords(barrier barrierRecord) error {
+	v.data.applyBarrierSum(barrier)
+	v.data.applyCheckpoint(v.lossDetector.Checkpoint)
+	if !v.data.lacksKnownRevision() {
+		return nil
+	}
+
+	anotherMayBeComplete := v.feed.incompleteReplicas < stream.Replicas || v.feed.isLossOnlySuspected
+	if anotherMayBeComplete {
+		v.dropLease(errRecordsLost.Error())
+		return errConfirmedLoss
+	}
+
+	// No replica has the records. Stop making access decisions, but keep reading the stream, where an operator's
+	// acceptance of the loss will arrive.
+	v.stopForLostRecords(&v.data)
+	return nil
+}
+
+// handleOwnToken renews this process's lease, because the barrier r has come back with token, from one of its requests.
+// wasAwaited reports whether the process was still waiting for that token. The caller holds mu.
+func (v *View) handleOwnToken(token string, r stream.Record, now time.Time) (wasAwaited bool, err error) {
+	// First check that the stream hasn't been rolled back. If it has, stopForRollback blocks the lease until an operator
+	// accepts the loss, even though the barrier is processed below. Seen is the position that has vanished.
+	if v.cfg.Lease != 0 {
+		switch {
+		case v.barriers.isSeqReused(token, r.Revision): // the barrier got a sequence number that was already used
+			v.stopForRollback(rollbackRecord{Seen: v.lossDetector.Newest}) // the furthest position seen in the stream
+		case v.lossDetector.recordMissing: // the newest access record that this service has seen is gone
+			v.stopForRollback(rollbackRecord{Seen: v.lossDetector.Record})
+		}
+	}
+
+	wasAwaited, err = v.barriers.markDelivered(token, r.At, now)
+	if err != nil { // the stream's clock and the local clock differ too much
+		v.dater.isStreamClockWrong = true
+		return false, err
+	}
+	if !wasAwaited {
+		return false, nil
+	}
+
+	// Use this barrier as the reference for checking the timestamps of later ones.
+	v.dater = barrierDater{ownBarrierSeq: r.Revision, ownBarrierAt: v.barriers.confirmedAt}
+	v.feed.deliveredBarrier = true
+
+	// Prepare the explanation for the next outage. View.Fault reports it only while there is no lease.
+	v.fault = "no barrier within the lease"
+	return true, nil
 }

@@ -122,7 +122,7 @@ func (l *lossDetector) acceptRollback(acceptance rollbackRecord, storedAcceptanc
 	// Newest is the furthest position seen, of any kind of entry. Unless it was seen later, reset it to the position of
 	// the acceptance itself.
 	if !l.Newest.At.After(storedAcceptance.At) {
-		l.Newest = StreamPosition{acceptance.Seen.Created, storedAcceptance.Revision, storedAcceptance.At, l.node, "" /* Key */}
+		l.Newest = StreamPosition{Created: acceptance.Seen.Created, Seq: storedAcceptance.Revision, At: storedAcceptance.At, By: l.node}
 	}
 
 	// Record is the position of the last access record seen, which must be present after every reload. Unless it was

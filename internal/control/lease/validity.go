@@ -138,20 +138,17 @@ func (v *View) pendingRelease(boot string) []*pendingAck {
 // decisions under that lease have finished. It publishes a message, which reaches running writers even if the stream
 // accepts no writes, and stores a record for writers that start later. Writers are the processes that change access
 // records; they wait for every lease holder.
-func announceRelease(v *View, boot string) {
+func (v *View) announceRelease(boot string) error {
 	claim := leaseClaim{Instance: v.Instance(), Boot: boot} // a claim without a lease duration means a release
 	v.mu.RLock()
 	level := v.levels.inMetadata // the storage format level at which barrier records are written
 	v.mu.RUnlock()
 
-	err := publishClaim(v.cfg.Conn, claim, allInstances)
-	if err == nil {
-		err = writeBarrier(v.cfg.Conn, claim.ownKey(), v.barriers.inbox+".released",
-			barrierRecord{V: level, Released: true, Claims: []leaseClaim{claim}})
+	if err := publishClaim(v.cfg.Conn, claim, allInstances); err != nil {
+		return err
 	}
-	if err != nil {
-		v.log.Warn("the others wait for the end of our lease", "err", err)
-	}
+	release := barrierRecord{V: level, Released: true, Claims: []leaseClaim{claim}}
+	return writeBarrier(v.cfg.Conn, claim.ownKey(), v.barriers.inbox+".released", release)
 }
 
 // WaitReleased blocks until no service on node has a lease, as far as this View knows, or ctx is canceled.

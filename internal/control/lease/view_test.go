@@ -258,10 +258,10 @@ func TestAcknowledgementWaitsForDecisionsInFlight(t *testing.T) {
 // A writer waits for every boot that may still decide on the old state.
 func TestHoldersAtAChange(t *testing.T) {
 	see := func(v *View, rev uint64, at time.Time, boot string, released bool) {
-		_, _ = v.recordHolders(stream.Record{
+		_, _ = v.recordNewHolders(stream.Record{
 			Key: stream.BarrierPrefix + v.Instance() + "." + boot, Revision: rev, At: at,
 			Value: encodeBarrier(t, v, boot, "t", released),
-		}, false)
+		})
 	}
 	v, c := newTestView(t)
 	at := c.t
