@@ -152,7 +152,6 @@ func defineFlags(flags *flag.FlagSet, cfg *config, raw *rawSettings, getenv func
 
 // parseValues converts the settings in raw and stores them in c. It also validates the settings that c already has.
 func (c *config) parseValues(raw rawSettings) error {
-	var leaseErr, ttlErr, perUserErr error
 	var err error
 	if c.rateLimit, err = callout.ParseRateLimit(raw.rateLimit); err != nil {
 		return err
@@ -161,23 +160,24 @@ func (c *config) parseValues(raw rawSettings) error {
 		return fmt.Errorf("UNIBUS_CONNECTION_PACING %w", err)
 	}
 
-	c.maxUserConns, perUserErr = strconv.Atoi(raw.maxUserConns)
-	c.lease, leaseErr = time.ParseDuration(raw.lease)
-	c.ttl, ttlErr = time.ParseDuration(raw.ttl)
-	host, _, listenErr := net.SplitHostPort(c.adminListen)
-	ip := net.ParseIP(host)
-	switch {
-	case leaseErr != nil || c.lease < lease.MinLease || c.lease > lease.MaxLease:
+	c.lease, err = time.ParseDuration(raw.lease)
+	if err != nil || c.lease < lease.MinLease || c.lease > lease.MaxLease {
 		return fmt.Errorf("lease %q is not a duration from 1s to 10s", raw.lease)
-	case ttlErr != nil:
+	}
+	if c.ttl, err = time.ParseDuration(raw.ttl); err != nil {
 		return fmt.Errorf("user ttl %q is not a duration", raw.ttl)
-	case perUserErr != nil || c.maxUserConns < 1:
+	}
+	c.maxUserConns, err = strconv.Atoi(raw.maxUserConns)
+	if err != nil || c.maxUserConns < 1 {
 		return fmt.Errorf("user connections %q is not a number from 1 upwards; check UNIBUS_USER_CONNECTIONS", raw.maxUserConns)
+	}
+
+	switch {
 	case c.logFormat != "text" && c.logFormat != "json":
 		return fmt.Errorf("log format %q is not text or json", c.logFormat)
 	case c.node == "":
 		return errors.New("the node has no name; set UNIBUS_NODE")
-	case listenErr != nil || ip == nil || !ip.IsLoopback():
+	case !isLoopbackAddress(c.adminListen):
 		return fmt.Errorf("admin address %q is not on loopback; set UNIBUS_ADMIN_LISTEN to 127.0.0.1:PORT", c.adminListen)
 	}
 
@@ -192,6 +192,12 @@ func (c *config) parseValues(raw rawSettings) error {
 	}
 	c.restoreKeys, err = parsePublicKeys("restore", raw.restoreKeys)
 	return err
+}
+
+// isLoopbackAddress reports whether address has the form IP:PORT, with a loopback IP.
+func isLoopbackAddress(address string) bool {
+	host, _, err := net.SplitHostPort(address)
+	return err == nil && net.ParseIP(host).IsLoopback()
 }
 
 // standardUserTTL is the UNIBUS_USER_TTL that unibusctl writes into the settings of every node.
@@ -214,7 +220,8 @@ func parseMachineSessions(text string, ttl time.Duration) (bool, error) {
 // parsePublicKeys parses a comma-separated list of user nkeys. kind describes the keys in an error.
 func parsePublicKeys(kind, list string) (keys []string, err error) {
 	for key := range strings.SplitSeq(list, ",") {
-		if key = strings.TrimSpace(key); key == "" {
+		key = strings.TrimSpace(key)
+		if key == "" {
 			continue
 		}
 		if !nkeys.IsValidPublicUserKey(key) {

@@ -183,16 +183,22 @@ func (s *Service) Listen(conns ...*nats.Conn) error {
 	defer s.mu.Unlock()
 
 	for _, nc := range conns {
-		sub, err := nc.QueueSubscribe(Subject, Queue+"-"+s.cfg.Node, s.handleRequest) // a queue group per node, so every node gets each request
-		if err == nil {
-			s.subs = append(s.subs, sub)
-			err = sub.SetPendingLimits(maxQueuedRequests, 64<<20)
-		}
-		if err != nil {
+		if err := s.subscribe(nc); err != nil {
 			return bus.E(bus.Unavailable, "cannot subscribe to authorization requests: %w", err)
 		}
 	}
 	return nil
+}
+
+// subscribe subscribes to the authorization requests on nc. The caller holds mu.
+func (s *Service) subscribe(nc *nats.Conn) error {
+	queue := Queue + "-" + s.cfg.Node // a queue group per node, so every node gets each request
+	sub, err := nc.QueueSubscribe(Subject, queue, s.handleRequest)
+	if err != nil {
+		return err
+	}
+	s.subs = append(s.subs, sub)
+	return sub.SetPendingLimits(maxQueuedRequests, 64<<20)
 }
 
 // Join makes the Service one of the instances that claim and decide requests, for as long as it has a lease. Join and Leave may be
@@ -220,7 +226,8 @@ func (s *Service) Joined() bool {
 // enqueue queues an authorization request for the workers. A request that a full queue drops stays unanswered, which is
 // safe: its client waits for its own timeout, and tries again.
 func (s *Service) enqueue(job authJob) {
-	if dropped, isFull := s.jobs.push(job); isFull && !dropped.observeOnly {
+	dropped, isFull := s.jobs.push(job)
+	if isFull && !dropped.observeOnly {
 		s.cfg.Metrics.shed.Inc()
 	}
 	s.cfg.Metrics.queueDepth.Set(float64(s.jobs.depth()))
@@ -608,10 +615,11 @@ func (s *Service) withholdResponse(job authJob, authReq *authRequest, out outcom
 // deny sends the response that rejects a login, and records the outcome.
 func (s *Service) deny(job authJob, authReq *authRequest, out outcome, userAccess *access.Access) {
 	response, err := s.minter.deny(authReq, s.cfg.Now().Add(responseTTL))
-	if err == nil {
-		err = job.respond(response)
-	}
 	if err != nil {
+		s.recordOutcome(job, authReq, noResponseOutcome("reply", err), userAccess)
+		return
+	}
+	if err := job.respond(response); err != nil {
 		out = noResponseOutcome("reply", err)
 	}
 	s.recordOutcome(job, authReq, out, userAccess)

@@ -77,8 +77,8 @@ func newConnTable() *connTable {
 
 // ensureServer returns the server with that ID, and adds it if it is new. known reports whether it existed before.
 func (t *connTable) ensureServer(id, node []byte) (s *server, known bool) {
-	if s = t.servers[string(id)]; s != nil {
-		return s, true
+	if existing := t.servers[string(id)]; existing != nil {
+		return existing, true
 	}
 	s = &server{id: string(id), node: string(node)}
 	t.servers[s.id] = s

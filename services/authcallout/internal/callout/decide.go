@@ -51,10 +51,15 @@ func closeOutcome(reason string, err error) outcome {
 // the user's record is readable (lookupErr is nil), active and not expired. userAccess is nil for an unknown user. It
 // is a pure function.
 func decide(userAccess *access.Access, lookupErr error, now time.Time) outcome {
-	switch {
-	case lookupErr != nil:
+	if lookupErr != nil {
 		return outcome{reason: "broken_record", logAsError: true, err: lookupErr}
-	case userAccess == nil:
+	}
+	return decideUser(userAccess, now)
+}
+
+// decideUser returns whether a user whose record is readable may connect at now. userAccess is nil for an unknown user.
+func decideUser(userAccess *access.Access, now time.Time) outcome {
+	if userAccess == nil {
 		return denyOutcome(reasonUnknown)
 	}
 

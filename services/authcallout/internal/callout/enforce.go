@@ -141,10 +141,10 @@ func (e *Enforcer) Watch() error {
 // subscribeToEvents passes the connection events on subject to handleConnEvent, with a large buffer for bursts.
 func (e *Enforcer) subscribeToEvents(subject string) error {
 	sub, err := e.cfg.Control.Subscribe(subject, e.handleConnEvent)
-	if err == nil {
-		err = sub.SetPendingLimits(1<<20, 512<<20) // messages and bytes
-	}
 	if err != nil {
+		return bus.E(bus.Unavailable, "cannot subscribe to connection events: %w", err)
+	}
+	if err := sub.SetPendingLimits(1<<20, 512<<20); err != nil { // messages and bytes
 		return bus.E(bus.Unavailable, "cannot subscribe to connection events: %w", err)
 	}
 	return nil
@@ -451,7 +451,7 @@ func (e *Enforcer) checkConns(user *userConns, conns []*connection, current *acc
 	state := e.view.State()
 	_, hasLease := e.view.Lease() // without a lease, this service can't admit logins
 
-	loginOutcome := decide(current, nil /* lookupErr */, now) // what would happen if the user logged in now
+	loginOutcome := decideUser(current, now) // what would happen if the user logged in now
 	if loginOutcome.reason == "expired" {
 		reason = "expired"
 	}

@@ -180,14 +180,17 @@ func (e *Enforcer) finishKick(k *kick, result sys.Outcome) {
 
 	// Add the result to the totals of everyone who is waiting for this kick.
 	for _, waiter := range k.waiters {
-		waiter.Unproven = waiter.Unproven || !result.IsConfirmed()
 		if result.IsConfirmed() {
 			if waiter.Closed == nil {
 				waiter.Closed = map[string]int{}
 			}
 			waiter.Closed[conn.id.server.node]++
+		} else {
+			waiter.Unproven = true
 		}
-		if waiter.remaining--; waiter.remaining == 0 {
+
+		waiter.remaining--
+		if waiter.remaining == 0 {
 			e.afterUnlock = append(e.afterUnlock, func() { waiter.done(waiter.EnforcementResult) })
 		}
 	}

@@ -14,7 +14,7 @@ import (
 // current access. conns are the connections to check, which may be only some of the user's.
 func (e *Enforcer) notifyGainedAccess(user *userConns, conns []*connection, previous, current *access.Access) {
 	now := e.cfg.Now()
-	if !decide(current, nil /* lookupErr */, now).allow { // the user couldn't log in again
+	if !decideUser(current, now).allow { // the user couldn't log in again
 		return
 	}
 
@@ -111,7 +111,7 @@ func (e *Enforcer) notifyLostAccess(user *userConns, previous, current *access.A
 		return false
 	}
 	hasLostRights := access.HasExtraRights(current.Rooms, previous.Rooms) // true if the second list has a right that the first lacks
-	if !hasLostRights || !decide(current, nil /* lookupErr */, e.cfg.Now()).allow {
+	if !hasLostRights || !decideUser(current, e.cfg.Now()).allow {
 		return false
 	}
 

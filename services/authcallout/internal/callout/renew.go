@@ -37,24 +37,40 @@ func (e *Enforcer) requestReconnect(conn *connection, reason string, isStillNeed
 		e.afterUnlock = append(e.afterUnlock, func() { e.sendHint(conn) })
 	}
 
-	// check closes (kicks) the connection after the grace period. If the client has opened a new connection by then, it
-	// gets one extension to drain the old one, after which isFinal is true.
-	requestedAt := e.cfg.Now()
-	var check func(isFinal bool)
-	check = func(isFinal bool) {
+	e.checkReconnectAfter(reconnectTimeout, reconnectRequest{
+		conn: conn, reason: reason, isStillNeeded: isStillNeeded, requestedAt: e.cfg.Now(), mayDrain: getsHint,
+	})
+}
+
+// reconnectRequest is a connection that is closed once its client has had time to reconnect.
+type reconnectRequest struct {
+	conn          *connection
+	reason        string
+	isStillNeeded func() bool
+	requestedAt   time.Time
+	mayDrain      bool // the client can still get its one extension, to drain the old connection
+}
+
+// checkReconnectAfter closes (kicks) the connection of request after delay, unless that is no longer necessary or must
+// wait longer.
+func (e *Enforcer) checkReconnectAfter(delay time.Duration, request reconnectRequest) {
+	time.AfterFunc(delay, func() {
 		e.mu.Lock()
 		defer e.unlock()
-		switch _, hasLease := e.view.Lease(); {
-		case e.table.byID[conn.id] != conn || !isStillNeeded(): // already closed, or no longer necessary
+
+		conn := request.conn
+		_, hasLease := e.view.Lease()
+		switch {
+		case e.table.byID[conn.id] != conn || !request.isStillNeeded(): // already closed, or no longer necessary
 		case !hasLease: // the client could not log in again, so try later
-			time.AfterFunc(reconnectTimeout, func() { check(isFinal) })
-		case getsHint && !isFinal && conn.hasReplacement(requestedAt): // the client has reconnected, so let it drain the old connection
-			time.AfterFunc(drainTimeout-reconnectTimeout, func() { check(true /* isFinal */) })
+			e.checkReconnectAfter(reconnectTimeout, request)
+		case request.mayDrain && conn.hasReplacement(request.requestedAt): // the client has reconnected, so let it drain the old connection
+			request.mayDrain = false
+			e.checkReconnectAfter(drainTimeout-reconnectTimeout, request)
 		default:
-			e.kick(conn, reason)
+			e.kick(conn, request.reason)
 		}
-	}
-	time.AfterFunc(reconnectTimeout, func() { check(false /* isFinal */) })
+	})
 }
 
 // sendHint makes conn's server advise the client to reconnect, with a lame duck notice. The caller must not hold mu.

@@ -21,20 +21,27 @@ type historyFile struct {
 
 // load reads the saved record of when this service last had a lease. If there is no state directory, or the file is
 // missing or unreadable, it returns the zero history, which counts as no lease for a long time.
-func (f historyFile) load() (h history) {
+func (f historyFile) load() history {
 	if f.dir == "" {
 		return history{}
 	}
 
-	data, err := os.ReadFile(filepath.Join(f.dir, fileName))
-	if err == nil {
-		err = json.Unmarshal(data, &h)
-	}
+	h, err := readHistory(filepath.Join(f.dir, fileName))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		f.log.Warn("cannot read the time of the last lease, so old connections are closed unless a lease comes soon", "err", err)
 		return history{}
 	}
 	return h
+}
+
+func readHistory(path string) (history, error) {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return history{}, err
+	}
+	var h history
+	err = json.Unmarshal(data, &h)
+	return h, err
 }
 
 // saveEach saves histories until the channel is closed. It logs the first of a series of failures.
