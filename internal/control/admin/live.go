@@ -152,10 +152,19 @@ func Open(ctx context.Context, opts OpenOptions) (live *Live, err error) {
 	running.Go(func() { auditWriter.Run(runCtx) })
 	live.close = func() { stop(); running.Wait(); opts.Conn.Close() }
 
-	// The rest waits for the View to load. view.Barrier does that, by writing a marker to the stream and waiting to
-	// read it back. The caller's deadline for this is opts.By.
+	if err := waitForLoad(ctx, view, opts); err != nil {
+		live.Close()
+		return nil, err
+	}
+	return live, nil
+}
+
+// waitForLoad waits until view has everything that was committed before the call, normally no longer than opts.By.
+// view.Barrier does that, by writing a marker to the stream and waiting to read it back.
+func waitForLoad(ctx context.Context, view *lease.View, opts OpenOptions) error {
 	deadlineCtx, cancel := context.WithDeadline(ctx, opts.By)
 	defer cancel()
+
 	// A full stream rejects the marker, and Barrier keeps retrying. To unblock it, raise the size limits of full
 	// streams in the background. The caller opts in by setting opts.Raised, a callback that is told about each raise.
 	var raiseDone sync.WaitGroup
@@ -173,18 +182,14 @@ func Open(ctx context.Context, opts OpenOptions) (live *Live, err error) {
 		defer cancel()
 	}
 
-	err = view.Barrier(loadCtx)
+	err := view.Barrier(loadCtx)
 	raiseDone.Wait()
 
 	// A rejected attempt to raise the limits explains the failure better than the barrier's error does.
 	if err != nil && bus.CodeOf(raiseErr) == bus.Conflict {
-		err = raiseErr
+		return raiseErr
 	}
-	if err != nil {
-		live.Close()
-		return nil, err
-	}
-	return live, nil
+	return err
 }
 
 // Close flushes pending entries to the audit log, and disconnects. It does nothing if the Live comes from New.
@@ -249,61 +254,94 @@ func (l *Live) record(ctx context.Context, action string, entry *bus.AuditEntry,
 // recordAttempt writes the audit entry that precedes a change, and waits until it is stored. If that fails, it calls
 // l.Unrecorded, and returns an error that stops the change, unless the change only removes access.
 func (l *Live) recordAttempt(ctx context.Context, entry bus.AuditEntry) error {
-	result, err := l.writeAttempt(ctx, entry)
-	if err == nil {
-		return nil
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(l.Patience, auditWriteTimeout))
+	defer cancel()
+	if l.Delayed != nil {
+		return l.recordAttemptWithRetry(ctx, entry)
 	}
-	if _, isOverQuota := errors.AsType[*audit.OverQuotaError](err); isOverQuota {
-		return err // the log works, so there is nothing to report or to retry
+
+	err := l.Config.Audit.Record(ctx, entry)
+	if !isLogFailure(err) {
+		return err
 	}
 
 	proceeds := audit.RemovesAccess(entry.Action)
 	l.Unrecorded(entry, proceeds, err)
-	if l.Delayed != nil {
-		l.Delayed(entry, proceeds, result)
+	if proceeds {
+		return nil
 	}
+	return unrecordedError(err)
+}
+
+// recordAttemptWithRetry writes the audit entry that precedes a change, and waits for it until ctx is done. If it isn't
+// stored by then, the write goes on in the background, l.Unrecorded and l.Delayed are told, and the returned error stops
+// the change unless it only removes access.
+func (l *Live) recordAttemptWithRetry(ctx context.Context, entry bus.AuditEntry) error {
+	write := l.startAuditWrite(ctx, entry)
+	err := write.wait(ctx)
+	if !isLogFailure(err) {
+		return err
+	}
+
+	proceeds := audit.RemovesAccess(entry.Action)
+	l.Unrecorded(entry, proceeds, err)
+	l.Delayed(entry, proceeds, write.outcome)
 	if proceeds {
 		return nil
 	}
 
 	// Without an outcome, an attempt that is stored later would look as if the service had crashed during the change.
-	if l.Delayed != nil {
-		entry.At = l.timestamp()
-		entry.Kind = bus.AuditOutcome
-		entry.Code = bus.Unavailable
-		entry.Result = "refused"
-		l.Config.Audit.RecordAsync(entry)
-	}
-
-	rejection := bus.E(bus.Unavailable, "the audit cannot be written, so nothing was changed: %w", err).
-		WithHint("unibusctl cluster status; if all nodes are healthy: unibusctl doctor")
-	rejection.Err = errors.Join(ErrUnrecorded, err)
-	return rejection
+	entry.At = l.timestamp()
+	entry.Kind = bus.AuditOutcome
+	entry.Code = bus.Unavailable
+	entry.Result = "refused"
+	l.Config.Audit.RecordAsync(entry)
+	return unrecordedError(err)
 }
 
-// writeAttempt writes an audit entry, and returns an error unless it is stored within l.Patience. If l.Delayed is set,
-// the write continues after such an error, and result receives its final outcome.
-func (l *Live) writeAttempt(ctx context.Context, entry bus.AuditEntry) (result <-chan error, err error) {
-	waitCtx, cancel := context.WithTimeout(ctx, cmp.Or(l.Patience, auditWriteTimeout))
-	defer cancel()
-	if l.Delayed == nil {
-		return nil, l.Config.Audit.Record(waitCtx, entry)
-	}
+// auditWrite is the write of an audit entry in the background. Each channel receives its final result once.
+type auditWrite struct {
+	ended   chan error // for wait
+	outcome chan error // for Config.Delayed
+}
 
-	done := make(chan error, 1)
+// startAuditWrite starts to write entry, and keeps trying for auditRetryTimeout even if ctx is canceled.
+func (l *Live) startAuditWrite(ctx context.Context, entry bus.AuditEntry) auditWrite {
+	write := auditWrite{ended: make(chan error, 1), outcome: make(chan error, 1)}
 	go func() {
-		retryCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditRetryTimeout)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditRetryTimeout)
 		defer cancel()
-		done <- l.Config.Audit.Record(retryCtx, entry)
-	}()
 
+		err := l.Config.Audit.Record(ctx, entry)
+		write.outcome <- err
+		write.ended <- err
+	}()
+	return write
+}
+
+// wait returns the result of the write, or a bus.Unavailable error if ctx is done first.
+func (w auditWrite) wait(ctx context.Context) error {
 	select {
-	case err = <-done:
-		done <- err // the write has ended, so this is also the final outcome
-	case <-waitCtx.Done():
-		err = bus.E(bus.Unavailable, "the audit log has not confirmed the entry yet: %w", waitCtx.Err())
+	case err := <-w.ended:
+		return err
+	case <-ctx.Done():
+		return bus.E(bus.Unavailable, "the audit log has not confirmed the entry yet: %w", ctx.Err())
 	}
-	return done, err
+}
+
+// isLogFailure reports whether err says that the audit log accepts no entries. If an actor is merely over quota, the
+// log works, so there is nothing to report or to retry.
+func isLogFailure(err error) bool {
+	_, isOverQuota := errors.AsType[*audit.OverQuotaError](err)
+	return err != nil && !isOverQuota
+}
+
+// unrecordedError returns the error for a change that isn't made, because writing its audit entry failed with cause.
+func unrecordedError(cause error) error {
+	rejection := bus.E(bus.Unavailable, "the audit cannot be written, so nothing was changed: %w", cause).
+		WithHint("unibusctl cluster status; if all nodes are healthy: unibusctl doctor")
+	rejection.Err = errors.Join(ErrUnrecorded, cause)
+	return rejection
 }
 
 // auditResult returns the result of a change for its audit entry.

@@ -1,8 +1,9 @@
 package admin
 
 import (
+	"maps"
+	"slices"
 	"sync"
-	"sync/atomic"
 )
 
 // Concurrency limits for the changes of one command. Concurrent changes share writes, confirmations and audit blocks,
@@ -22,81 +23,101 @@ const (
 // After an error from do or report, it starts no more calls. It returns the first error once report has been called for
 // every call that was started.
 func RunConcurrently[T any](n, limit int, groupKey func(int) string, do func(int) (T, error), report func(int, T) error) error {
-	// Group the indexes by key.
-	var groups [][]int
-	groupByKey := map[string]int{}
-	for i := range n {
-		group, known := groupByKey[groupKey(i)]
-		if !known {
-			group = len(groups)
-			groupByKey[groupKey(i)] = group
-			groups = append(groups, nil)
-		}
-		groups[group] = append(groups[group], i)
+	groups := groupIndexes(n, groupKey)
+	unclaimed := make(chan []int, len(groups))
+	for _, group := range groups {
+		unclaimed <- group
 	}
+	close(unclaimed)
 
-	var firstErr error
-	var once sync.Once
-	var stopped atomic.Bool
-	stopOnError := func(err error) {
-		if err != nil {
-			once.Do(func() { firstErr = err })
-			stopped.Store(true)
-		}
-	}
-
-	// Start the workers. They send each result to the loop at the end.
-	type result struct {
-		index int
-		value T
-	}
-	results := make(chan result)
-	var claimedGroups atomic.Int64
+	var failure firstError
+	results := make(chan indexed[T])
 	var workers sync.WaitGroup
 	for range min(limit, len(groups)) {
 		workers.Go(func() {
-			// Claim one group after another. Add returns how many groups have been claimed including this one, so this
-			// group's index is one less.
-			for group := int(claimedGroups.Add(1)) - 1; group < len(groups); group = int(claimedGroups.Add(1)) - 1 {
-				for _, i := range groups[group] {
-					if stopped.Load() {
+			for group := range unclaimed {
+				for _, i := range group {
+					if failure.get() != nil {
 						return
 					}
 					value, err := do(i)
-					stopOnError(err)
-					results <- result{i, value}
+					failure.set(err)
+					results <- indexed[T]{i, value}
 				}
 			}
 		})
 	}
-
 	go func() {
 		workers.Wait()
 		close(results)
 	}()
 
-	// Results arrive in any order, so each waits until all earlier ones have been reported. For example, if 1 and 2
-	// arrive before 0, all three are reported when 0 arrives.
+	forEachInOrder(results, func(i int, value T) { failure.set(report(i, value)) })
+	return failure.get()
+}
+
+// groupIndexes groups the indexes 0 to n-1 by their key. The groups are in the order of their first indexes.
+func groupIndexes(n int, keyOf func(int) string) (groups [][]int) {
+	groupByKey := map[string]int{}
+	for i := range n {
+		key := keyOf(i)
+		group, known := groupByKey[key]
+		if !known {
+			group = len(groups)
+			groupByKey[key] = group
+			groups = append(groups, nil)
+		}
+		groups[group] = append(groups[group], i)
+	}
+	return groups
+}
+
+// indexed is the result of the call with that index.
+type indexed[T any] struct {
+	index int
+	value T
+}
+
+// forEachInOrder passes each result to visit, in index order, until results is closed. Results arrive in any order, so
+// each waits for all earlier ones. For example, if 1 and 2 arrive before 0, all three are visited when 0 arrives.
+func forEachInOrder[T any](results <-chan indexed[T], visit func(int, T)) {
 	waiting := map[int]T{} // by index
-	nextToReport := 0
+	next := 0
 	for r := range results {
-		// First store the new result (in the loop's init statement). Then report results until the next one is missing.
-		for waiting[r.index] = r.value; ; nextToReport++ {
-			value, exists := waiting[nextToReport]
-			if !exists {
+		waiting[r.index] = r.value
+		for {
+			value, hasArrived := waiting[next]
+			if !hasArrived {
 				break
 			}
-			delete(waiting, nextToReport)
-			stopOnError(report(nextToReport, value))
+			delete(waiting, next)
+			visit(next, value)
+			next++
 		}
 	}
 
-	// After an error, some indexes were never started. Skip them, and report the results that remain.
-	for ; len(waiting) > 0; nextToReport++ {
-		if value, exists := waiting[nextToReport]; exists {
-			delete(waiting, nextToReport)
-			stopOnError(report(nextToReport, value))
-		}
+	// After an error, some indexes were never started. Skip them, and visit the results that remain.
+	for _, i := range slices.Sorted(maps.Keys(waiting)) {
+		visit(i, waiting[i])
 	}
-	return firstErr
+}
+
+// firstError keeps the first error other than nil that it is given. It is safe for concurrent use.
+type firstError struct {
+	mu  sync.Mutex
+	err error
+}
+
+func (f *firstError) set(err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.err == nil {
+		f.err = err
+	}
+}
+
+func (f *firstError) get() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.err
 }

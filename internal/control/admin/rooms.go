@@ -170,66 +170,70 @@ func (l *Live) ImportRoom(ctx context.Context, room change.ImportedRoom) (bus.Ch
 }
 
 // PatchRoom changes the settings of a room, such as its description or retention.
-//
-// A durable room has both a record and a JetStream stream, and the record must never promise more than the stream can
-// hold. So a change of retention takes three steps: raise the stream's limits, write the record, and then set the
-// stream's final limits, which may be lower.
 func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, patch bus.RoomPatch) (bus.Change, error) {
 	return l.Record(ctx, audit.RoomSet, bus.AuditEntry{Room: id}, func() (bus.Change, error) {
-		// Work out what the room would look like after the patch.
 		current, _, _ := l.View.State().Room(id)
 		target, err := patch.Apply(current)
+		isValid := err == nil && change.CheckMakeDurable(l.View.State(), current, patch) == nil // or else the Store rejects it
+
 		becomesDurable := target.Durable && !current.Durable
-		err = cmp.Or(err, change.CheckMakeDurable(l.View.State(), current, patch))
-		changesStream := patch.Retention != nil || becomesDurable
-
-		// In these cases the stream is left alone, and the Store handles the patch by itself.
-		if err != nil || // the Store will reject the patch
-			!changesStream || current.Status != bus.RoomActive ||
-			l.Contents == nil { // this process doesn't manage streams
-			return l.toChange(l.Store.PatchRoom(ctx, id, patch))
+		changesStream := current.Status == bus.RoomActive && (patch.Retention != nil || becomesDurable)
+		managesStreams := l.Contents != nil
+		if isValid && changesStream && managesStreams {
+			return l.patchRoomAndStream(ctx, current, target, patch)
 		}
-
-		// Step 1: enlarge or create the stream if the room needs more space, or if any limit of its existing stream
-		// goes up. This comes first because it can fail, if the servers lack the space or a node is down. With a record
-		// that promised too much, a service that starts later would not store the room's messages.
-		higherLimits := withHigherLimits(current.Retention, target.Retention) // for each limit, the higher of the old and new values
-		if target.ReservedBytes() > current.ReservedBytes() || (current.Durable && higherLimits != current.Retention) {
-			// current is a local copy. Its Retention is reused for the stream's interim settings.
-			current.Retention = higherLimits
-			if becomesDurable {
-				current.Retention = target.Retention
-
-				// Even if this is to be a job room, create an ordinary stream for now. Conversion to a job stream can't
-				// be undone, and step 2 may still fail.
-				current.Retention.Jobs = false
-			}
-			if _, err := l.ensureStream(ctx, id, current.Retention, current.Hidden); err != nil {
-				return bus.Change{}, err
-			}
-		}
-
-		// Step 2: write the record.
-		result, err := l.toChange(l.Store.PatchRoom(ctx, id, patch))
-		if bus.CodeOf(err) == bus.Unavailable {
-			// The write may have succeeded although the view doesn't show it yet. Lowering the limits could then delete messages.
-			return result, err
-		}
-
-		// Step 3: make the stream match the record. If step 2 failed, the target is the record as it is stored, which
-		// undoes step 1. The stored record also wins if another request has changed it since, because that request may
-		// have raised a limit.
-		if stored, revision, _ := l.View.State().Room(id); err != nil || revision > result.Revision {
-			target = stored
-			if !target.Durable { // the room didn't become durable; keep any new stream for the next attempt
-				return result, err
-			}
-		}
-		if _, streamErr := l.ensureStream(ctx, id, target.Retention, target.Hidden); err == nil {
-			err = streamErr
-		}
-		return result, err
+		return l.toChange(l.Store.PatchRoom(ctx, id, patch))
 	})
+}
+
+// patchRoomAndStream applies patch, which turns the room current into target, to its record and its JetStream stream.
+// The record must never promise more than the stream can hold. So it raises the stream's limits, writes the record, and
+// only then sets the stream's final limits, which may be lower.
+func (l *Live) patchRoomAndStream(ctx context.Context, current, target bus.Room, patch bus.RoomPatch) (bus.Change, error) {
+	// This comes first because it can fail, if the servers lack the space or a node is down. With a record that
+	// promised too much, a service that starts later would not store the room's messages.
+	if err := l.enlargeStream(ctx, current, target); err != nil {
+		return bus.Change{}, err
+	}
+
+	result, writeErr := l.toChange(l.Store.PatchRoom(ctx, current.ID, patch))
+	if bus.CodeOf(writeErr) == bus.Unavailable {
+		// The write may have succeeded although the view doesn't show it yet. Lowering the limits could then delete messages.
+		return result, writeErr
+	}
+
+	// Make the stream match the record. If the write failed, the target is the record as it is stored, which undoes the
+	// enlargement. The stored record also wins if another request has changed it since, because that request may have
+	// raised a limit.
+	stored, revision, _ := l.View.State().Room(current.ID)
+	if writeErr != nil || revision > result.Revision {
+		target = stored
+		if !target.Durable { // the room didn't become durable; keep any new stream for the next attempt
+			return result, writeErr
+		}
+	}
+	_, streamErr := l.ensureStream(ctx, current.ID, target.Retention, target.Hidden)
+	return result, cmp.Or(writeErr, streamErr)
+}
+
+// enlargeStream enlarges or creates a room's stream if target needs more space than current, or if any limit of the
+// existing stream goes up. It lowers no limit.
+func (l *Live) enlargeStream(ctx context.Context, current, target bus.Room) error {
+	interim := withHigherLimits(current.Retention, target.Retention) // for each limit, the higher of the old and new values
+	needsMoreSpace := target.ReservedBytes() > current.ReservedBytes()
+	raisesLimit := current.Durable && interim != current.Retention
+	if !needsMoreSpace && !raisesLimit {
+		return nil
+	}
+
+	if becomesDurable := target.Durable && !current.Durable; becomesDurable {
+		// Even if this is to be a job room, create an ordinary stream for now. Conversion to a job stream can't be
+		// undone, and the write of the record may still fail.
+		interim = target.Retention
+		interim.Jobs = false
+	}
+	_, err := l.ensureStream(ctx, current.ID, interim, current.Hidden)
+	return err
 }
 
 // withHigherLimits returns a copy of current in which each limit is raised to that of next, if next keeps more
@@ -260,10 +264,10 @@ func (l *Live) ArchiveRoom(ctx context.Context, id bus.RoomID, purge bool) (bus.
 
 	return l.Record(ctx, audit.RoomArchive, bus.AuditEntry{Room: id, Detail: detail}, func() (bus.Change, error) {
 		c, err := l.toChange(l.Store.ArchiveRoom(ctx, id, purge))
-		if err == nil && purge && l.Contents != nil {
-			err = l.Contents.Purge(ctx, id)
+		if err != nil || !purge || l.Contents == nil {
+			return c, err
 		}
-		return c, err
+		return c, l.Contents.Purge(ctx, id)
 	})
 }
 
@@ -301,10 +305,14 @@ func (l *Live) DeleteMessage(ctx context.Context, id bus.RoomID, seq uint64) (bu
 			if err != nil {
 				return result, err
 			}
-			if result.UnerasedOn, err = l.Store.MarkUnerased(ctx, id, seq, offline); err == nil && len(result.UnerasedOn) == 0 {
+			result.UnerasedOn, err = l.Store.MarkUnerased(ctx, id, seq, offline)
+			if err != nil {
+				return result, err
+			}
+			if len(result.UnerasedOn) == 0 {
 				result.GoneBy = new(l.timestamp().Add(maxEraseDelay))
 			}
-			return result, err
+			return result, nil
 		})
 }
 

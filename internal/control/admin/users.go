@@ -220,7 +220,21 @@ func (l *Live) Kick(ctx context.Context, user, server string, cid uint64) (bus.C
 func (l *Live) CreateInvite(ctx context.Context, invite bus.NewInvite) (created bus.InviteCreated, err error) {
 	invite.Accounts = bus.AccountsWithDefaults(invite.Accounts)
 
-	// Describe the invite for the audit log.
+	_, err = l.Record(ctx, audit.InviteCreate, bus.AuditEntry{Detail: describeInvite(invite)}, func() (bus.Change, error) {
+		result := bus.Change{Verified: true} // an invite needs no confirmation
+		err := l.checkInvitedAccounts(ctx, invite)
+		if err != nil {
+			return result, err
+		}
+		created, err = l.Store.CreateInvite(ctx, invite)
+		result.Revision = created.Revision
+		return result, err
+	})
+	return created, err
+}
+
+// describeInvite returns the settings of an invite for the audit log.
+func describeInvite(invite bus.NewInvite) string {
 	detail := "role " + string(invite.Role)
 	if invite.Handle != "" {
 		detail += " handle " + string(invite.Handle)
@@ -234,15 +248,7 @@ func (l *Live) CreateInvite(ctx context.Context, invite bus.NewInvite) (created 
 			detail += " (" + a.String() + ")"
 		}
 	}
-
-	_, err = l.Record(ctx, audit.InviteCreate, bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {
-		err := l.checkInvitedAccounts(ctx, invite)
-		if err == nil {
-			created, err = l.Store.CreateInvite(ctx, invite)
-		}
-		return bus.Change{Revision: created.Revision, Verified: true}, err // Verified: an invite needs no confirmation
-	})
-	return created, err
+	return detail
 }
 
 // Invites lists the invites whose records still exist, newest first.
