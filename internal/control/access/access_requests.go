@@ -155,30 +155,41 @@ func AccessRequests(s State) []bus.AccessRequestInfo {
 				continue // superseded by a later request for the same room
 			}
 
-			info := bus.AccessRequestInfo{
-				Room: r.Room, SignPub: u.Key, Handle: u.Handle, Role: r.Role,
-				Seconds: r.Seconds, Why: r.Why, At: r.At,
+			if info, isOpen := describeAccessRequest(s, u, r); isOpen {
+				out = append(out, info)
 			}
-
-			pending := loadPendingRequest(s, r.Room, u.Key)
-			switch grant, _, err := pending.maxGrant(s.Now); {
-			case err == nil: // still pending
-				info.ExpiresAt = *grant.ExpiresAt
-			// Approved automatically, because the user is a member of the trusted room named in Through.
-			case pending.membership.Through != "" && pending.membership.ExpiresAt != nil && pending.membership.Answers != nil &&
-				pending.membership.Answers.Equal(r.At):
-				info.Through = pending.membership.Through
-				info.ExpiresAt = *pending.membership.ExpiresAt
-			default:
-				continue
-			}
-			out = append(out, info)
 		}
 		return true
 	})
 
 	slices.SortFunc(out, func(a, b bus.AccessRequestInfo) int { return a.At.Compare(b.At) })
 	return out
+}
+
+// describeAccessRequest describes u's request r. isOpen is true if the request is pending, or was approved
+// automatically and still grants access.
+func describeAccessRequest(s State, u *bus.User, r bus.AccessRequest) (info bus.AccessRequestInfo, isOpen bool) {
+	info = bus.AccessRequestInfo{
+		Room: r.Room, SignPub: u.Key, Handle: u.Handle, Role: r.Role,
+		Seconds: r.Seconds, Why: r.Why, At: r.At,
+	}
+
+	pending := loadPendingRequest(s, r.Room, u.Key)
+	if grant, _, err := pending.maxGrant(s.Now); err == nil { // still pending
+		info.ExpiresAt = *grant.ExpiresAt
+		return info, true
+	}
+
+	// An automatic approval names, in Through, the trusted room of which the user is a member.
+	membership := pending.membership
+	isAutomatic := membership.Through != "" && membership.ExpiresAt != nil
+	answersRequest := membership.Answers != nil && membership.Answers.Equal(r.At)
+	if !isAutomatic || !answersRequest {
+		return bus.AccessRequestInfo{}, false
+	}
+	info.Through = membership.Through
+	info.ExpiresAt = *membership.ExpiresAt
+	return info, true
 }
 
 // effectiveMembership returns m with its expiry applied as of s.Now. If m was approved automatically because the user

@@ -19,32 +19,36 @@ func Digest(s State) string {
 	hash := sha256.New()
 	out := json.NewEncoder(hash)
 	s.table.records.Scan(func(key string, e *entry) bool {
-		var content any = e.revision // unreadable, deleted, or of a kind that is not listed here: every write counts
-		switch {
-		case e.user != nil:
-			content = withoutRoutineFields(*e.user, sso.SSOSettings)
-		case e.room != nil:
-			room := *e.room
-			room.Holds = 0 // the size of an archived room, which is measured every hour
-			content = room
-		case e.member != nil:
-			content = new(e.membership())
-		case e.sso != nil:
-			content = e.sso
-		case e.issuer != nil:
-			issuer := *e.issuer
-			if !issuer.Pasted { // the nodes fetch the keys themselves
-				issuer.Keys = nil // fetched again after a restore
-			}
-			content = issuer
-		}
 		fmt.Fprintln(hash, key)
-		if out.Encode(content) != nil {
+		if err := out.Encode(digestedContent(e, sso.SSOSettings)); err != nil {
 			fmt.Fprintln(hash, e.revision)
 		}
 		return true
 	})
 	return hex.EncodeToString(hash.Sum(nil))
+}
+
+// digestedContent returns the part of the record e whose changes must change the digest.
+func digestedContent(e *entry, sso bus.SSOSettings) any {
+	switch {
+	case e.user != nil:
+		return withoutRoutineFields(*e.user, sso)
+	case e.room != nil:
+		room := *e.room
+		room.Holds = 0 // the size of an archived room, which is measured every hour
+		return room
+	case e.member != nil:
+		return new(e.membership())
+	case e.sso != nil:
+		return e.sso
+	case e.issuer != nil:
+		issuer := *e.issuer
+		if !issuer.Pasted { // the nodes fetch the keys themselves
+			issuer.Keys = nil // fetched again after a restore
+		}
+		return issuer
+	}
+	return e.revision // unreadable, deleted, or of a kind that is not listed here: every write counts
 }
 
 // withoutRoutineFields prepares the user record u for the hash by which a backup tells whether access has changed. It

@@ -203,17 +203,26 @@ func HookInfo(s State, u UserRevision) bus.HookInfo {
 }
 
 // CountHooksCreatedBy returns the number of unrevoked webhooks in active rooms that p has created with any of their keys.
-func (s State) CountHooksCreatedBy(p Person) int64 { return int64(s.countHooks(p, true /* live */)) }
+func (s State) CountHooksCreatedBy(p Person) int64 {
+	live, _ := s.countHooks(p)
+	return int64(live)
+}
 
 // countHooks counts the webhooks that p created with any of their keys. A hook is live if it isn't revoked and its room
-// is active. If the live argument is true, only live hooks are counted, and otherwise only the others.
-func (s State) countHooks(p Person, live bool) (n int) {
+// is active, and otherwise retired.
+func (s State) countHooks(p Person) (live, retired int) {
 	for e := range withPrefix(s.table.hooks, "") { // the empty prefix selects all hooks
-		room, _, _ := s.Room(e.user.Hook.Room)
 		creator, err := bus.ParseUserKey(e.user.CreatedBy)
-		if err == nil && p.HasKey(creator) && live == (e.user.Status != bus.Revoked && room.Status == bus.RoomActive) {
-			n++
+		if err != nil || !p.HasKey(creator) {
+			continue
+		}
+
+		room, _, _ := s.Room(e.user.Hook.Room)
+		if e.user.Status != bus.Revoked && room.Status == bus.RoomActive {
+			live++
+		} else {
+			retired++
 		}
 	}
-	return n
+	return live, retired
 }

@@ -33,10 +33,10 @@ func (t *Table) updateMemberIndexes(e *entry, add bool) {
 	case membership.Status == bus.Present:
 		room, _, _ := splitMemberKey(e.key)
 		count, _ := t.permanentCount.Get(room)
-
-		// Add 1 to the count if add is true (-1 + 2), and otherwise subtract 1.
-		if count--; add {
-			count += 2
+		if add {
+			count++
+		} else {
+			count--
 		}
 		setIf(t.permanentCount, room, count, count > 0)
 	}

@@ -1,7 +1,6 @@
 package access
 
 import (
-	"cmp"
 	"iter"
 	"strings"
 	"time"
@@ -53,13 +52,22 @@ func (i ReusableInvite) Validate() error {
 	}
 
 	// Validate the fields that all invites share as if they were a request for a new invite. Then check each room.
-	err := bus.NewInvite{Role: bus.Member, Rooms: i.Rooms, Reusable: &i.Reuse, Accounts: i.Accounts, DefaultAccount: i.DefaultAccount}.Validate()
-	for _, r := range i.Rooms {
-		_, roomErr := bus.ParseRoomID(string(r.Room))
-		_, roleErr := bus.ParseRoomRole(string(r.Role))
-		err = cmp.Or(err, roomErr, roleErr, r.Topics.Validate(r.Role))
+	request := bus.NewInvite{Role: bus.Member, Rooms: i.Rooms, Reusable: &i.Reuse, Accounts: i.Accounts, DefaultAccount: i.DefaultAccount}
+	if err := request.Validate(); err != nil {
+		return err
 	}
-	return err
+	for _, r := range i.Rooms {
+		if _, err := bus.ParseRoomID(string(r.Room)); err != nil {
+			return err
+		}
+		if _, err := bus.ParseRoomRole(string(r.Role)); err != nil {
+			return err
+		}
+		if err := r.Topics.Validate(r.Role); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // InviteKey returns the key of a reusable invite's record in the users bucket.

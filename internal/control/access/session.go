@@ -139,41 +139,51 @@ func ReadSession(tags []byte, start time.Time, isSuspended bool) Session {
 	revision, expiry, _ := strings.Cut(remainingTags[0], ":")
 	var err error
 	s.Revision, _ = strconv.ParseUint(revision, 10, 64)
-	if s.Ends, err = strconv.ParseInt(expiry, 10, 64); err != nil || s.Revision == 0 || !hasPrefix || !hasSuffix {
+	s.Ends, err = strconv.ParseInt(expiry, 10, 64)
+	if err != nil || s.Revision == 0 || !hasPrefix || !hasSuffix {
 		return untagged
 	}
 
-	// The others are "<room>=<code>", optionally followed by "/<topics>". The code is r (reader) or w (writer), or q
-	// and v for the same with only the user's own queue groups. It has the prefix d in a durable room, or g if the room
-	// became durable later (Grown).
 	s.Rooms = make([]Grant, 0, len(remainingTags)-1)
 	for _, tag := range remainingTags[1:] {
-		room, code, _ := strings.Cut(tag, "=")
-		g := Grant{Room: bus.RoomID(room), Role: bus.Reader, Grown: strings.HasPrefix(code, "g")}
-		code, patterns, isLimited := strings.Cut(code, "/")
-		if isLimited {
-			g.Topics = decodeTopics(patterns)
-			if g.Topics == nil {
-				return untagged
-			}
-		}
-
-		g.Durable = g.Grown || strings.HasPrefix(code, "d")
-		switch code {
-		case "r", "dr", "gr":
-		case "q", "dq", "gq":
-			g.OwnQueuesOnly = true
-		case "w", "dw", "gw":
-			g.Role = bus.Writer
-		case "v", "dv", "gv":
-			g.Role = bus.Writer
-			g.OwnQueuesOnly = true
-		default:
+		grant, ok := readRoomTag(tag)
+		if !ok {
 			return untagged
 		}
-		s.Rooms = append(s.Rooms, g)
+		s.Rooms = append(s.Rooms, grant)
 	}
 	return s
+}
+
+// readRoomTag decodes a tag of the form "<room>=<code>", optionally followed by "/<topics>". The code is r (reader) or
+// w (writer), or q and v for the same with only the user's own queue groups. It has the prefix d in a durable room, or
+// g if the room became durable later (Grown).
+func readRoomTag(tag string) (_ Grant, ok bool) {
+	room, code, _ := strings.Cut(tag, "=")
+	code, patterns, isLimited := strings.Cut(code, "/")
+
+	g := Grant{Room: bus.RoomID(room), Role: bus.Reader, Grown: strings.HasPrefix(code, "g")}
+	g.Durable = g.Grown || strings.HasPrefix(code, "d")
+	if isLimited {
+		g.Topics = decodeTopics(patterns)
+		if g.Topics == nil {
+			return Grant{}, false
+		}
+	}
+
+	switch code {
+	case "r", "dr", "gr":
+	case "q", "dq", "gq":
+		g.OwnQueuesOnly = true
+	case "w", "dw", "gw":
+		g.Role = bus.Writer
+	case "v", "dv", "gv":
+		g.Role = bus.Writer
+		g.OwnQueuesOnly = true
+	default:
+		return Grant{}, false
+	}
+	return g, true
 }
 
 // Exceeds reports whether a connection must be closed, because its session (what it was granted at login) includes a

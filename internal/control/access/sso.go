@@ -84,39 +84,11 @@ func Admit(s State, token Token, key bus.UserKey, replace bool) (Admission, erro
 			WithHint("unibusctl join")
 	}
 
-	user, _, isRegistered := s.User(key)
-	if !isRegistered && s.Unreadable(key.Hex()) != nil {
-		return Admission{}, s.UserNotFoundError(key)
+	admission, err := identifySignIn(s, sso, token, key, replace)
+	if err != nil {
+		return Admission{}, err
 	}
-
-	// Work out who is signing in. Normally that is the user with this key, or a new user if the key is unregistered.
-	admission := Admission{New: !isRegistered, User: user}
-	linkedUser, hasLinkedUser := findAccountHolder(s, sso.SSOSettings, token.account(), key)
-	if hasLinkedUser && linkedUser.Key != key {
-		// The account belongs to a user with another key. So that user is the one signing in, and wants to replace
-		// their key. The new key must be unused: either unregistered, or registered by an earlier attempt at the same
-		// replacement (Rotates names the key that it replaces).
-		if err := checkKeyReplacement(sso, token, linkedUser,
-			/* keyInUse: */ isRegistered &&
-				(user.Rotates == nil || *user.Rotates != linkedUser.Key), replace); err != nil {
-			return Admission{}, err
-		}
-
-		// From here on, all checks apply to the linked user.
-		admission.Replaces = linkedUser.Key
-		admission.New = false
-		admission.User = linkedUser
-		user = linkedUser
-	} else if user.Becomes != "" {
-		// A replacement by this key was interrupted (Becomes is set until it finishes). Resume it only if the old key's
-		// record already names this key as its successor (RotatedTo).
-		oldKey, _, _ := s.User(*user.Rotates)
-		if oldKey.RotatedTo == nil || *oldKey.RotatedTo != key {
-			return Admission{}, bus.E(bus.Conflict, "the key rotation for %s hasn't finished, so the new key can't be used yet", user.Handle).
-				WithHint("to finish the rotation, an admin runs: unibusctl user rotate %s --sign-pub %s", oldKey.Key.NKey(), key.NKey())
-		}
-		admission.Replaces = oldKey.Key
-	}
+	user := admission.User
 
 	if err := checkSignInAllowed(sso, user, token); err != nil {
 		return Admission{}, err
@@ -157,6 +129,44 @@ func Admit(s State, token Token, key bus.UserKey, replace bool) (Admission, erro
 	}
 	admission.User.Account = &account
 	admission.User.ExpiresAt = &expiry
+	return admission, nil
+}
+
+// identifySignIn works out who is signing in with token and key, and which earlier key of theirs is replaced, if any.
+// Normally that is the user with this key, or a new user if the key is unregistered. replace says that the person has
+// asked for key to take over from their key on another host.
+func identifySignIn(s State, sso bus.SSO, token Token, key bus.UserKey, replace bool) (Admission, error) {
+	user, _, isRegistered := s.User(key)
+	if !isRegistered && s.Unreadable(key.Hex()) != nil {
+		return Admission{}, s.UserNotFoundError(key)
+	}
+
+	// If the account belongs to a user with another key, that user is the one signing in, and wants to replace their
+	// key. The new key must be unused: either unregistered, or registered by an earlier attempt at the same replacement
+	// (Rotates names the key that it replaces).
+	linkedUser, hasLinkedUser := findAccountHolder(s, sso.SSOSettings, token.account(), key)
+	if hasLinkedUser && linkedUser.Key != key {
+		isEarlierAttempt := user.Rotates != nil && *user.Rotates == linkedUser.Key
+		keyInUse := isRegistered && !isEarlierAttempt
+		if err := checkKeyReplacement(sso, token, linkedUser, keyInUse, replace); err != nil {
+			return Admission{}, err
+		}
+		return Admission{User: linkedUser, Replaces: linkedUser.Key}, nil
+	}
+
+	admission := Admission{New: !isRegistered, User: user}
+	if user.Becomes == "" {
+		return admission, nil
+	}
+
+	// A replacement by this key was interrupted (Becomes is set until it finishes). Resume it only if the old key's
+	// record already names this key as its successor (RotatedTo).
+	oldKey, _, _ := s.User(*user.Rotates)
+	if oldKey.RotatedTo == nil || *oldKey.RotatedTo != key {
+		return Admission{}, bus.E(bus.Conflict, "the key rotation for %s hasn't finished, so the new key can't be used yet", user.Handle).
+			WithHint("to finish the rotation, an admin runs: unibusctl user rotate %s --sign-pub %s", oldKey.Key.NKey(), key.NKey())
+	}
+	admission.Replaces = oldKey.Key
 	return admission, nil
 }
 

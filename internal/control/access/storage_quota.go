@@ -66,7 +66,8 @@ func (s State) RoomsOf(p Person) (rooms []bus.Room) {
 // permanently.
 func (s State) CountRetiredBy(p Person) int {
 	gone := s.roomsWhere(func(r bus.Room) bool { return p.HasKey(r.Creator) && !r.Exists() })
-	return len(gone) + s.countHooks(p, false /* live */)
+	_, retiredHooks := s.countHooks(p)
+	return len(gone) + retiredHooks
 }
 
 // RoomsChargedTo returns the rooms that are charged to a person's quota, including archived ones.

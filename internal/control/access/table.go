@@ -161,35 +161,29 @@ func (t *Table) Put(r stream.Record) {
 	}
 
 	// Rooms and memberships share the users bucket, under key prefixes. Split turns the key room.ops into the logical
-	// bucket Rooms and the key ops. The decoders expect a record with that shorter key, which the switch assigns before
-	// it branches on the bucket.
-	unprefixed := r
+	// bucket Rooms and the key ops. The decoders expect a record with that shorter key.
 	bucket, key := stream.Split(stream.Users, r.Key)
-	switch unprefixed.Key = key; bucket {
-	case stream.Rooms:
+	unprefixed := r
+	unprefixed.Key = key
+
+	switch {
+	case bucket == stream.Rooms:
 		e.room, e.err = DecodeRoom(unprefixed)
-	case stream.Members:
+	case bucket == stream.Members:
 		var m *bus.Membership
-		if m, e.err = decodeMember(unprefixed, t.hasValidatedKey); m != nil {
+		m, e.err = decodeMember(unprefixed, t.hasValidatedKey)
+		if m != nil {
 			e.member, e.addedAt = t.sharedFields.pack(*m) // a compact form that shares equal fields between memberships
 		}
+	case key == SSOKey:
+		e.sso, e.err = DecodeSSO(unprefixed)
+	case IsInviteKey(key):
+		e.invite, e.err = DecodeInvite(unprefixed)
+	case IsIssuerRecord(key):
+		e.issuer, e.err = DecodeIssuer(unprefixed)
 	default:
-		// The remaining kinds are told apart by their key. Each break leaves the switch.
-		if key == SSOKey {
-			e.sso, e.err = DecodeSSO(unprefixed)
-			break
-		}
-		if IsInviteKey(key) {
-			e.invite, e.err = DecodeInvite(unprefixed)
-			break
-		}
-		if IsIssuerRecord(key) {
-			e.issuer, e.err = DecodeIssuer(unprefixed)
-			break
-		}
-
-		// Anything else is a user.
-		if e.user, e.err = DecodeUser(unprefixed); e.user != nil && !t.retain.EncryptionKeys {
+		e.user, e.err = DecodeUser(unprefixed)
+		if e.user != nil && !t.retain.EncryptionKeys {
 			e.user.EncryptionKey = nil // drop the key to save memory
 		}
 	}

@@ -224,7 +224,13 @@ func (f *violationFinder) checkMembership(room bus.Room, m bus.Membership, isGra
 	grantorMembership, _, _ := f.Membership(room.ID, grantor.Key)
 	lastExpiryChange := f.lastChange(member, "expiry") // from the audit log
 
-	switch grantorExpiry := f.expiryAt(grantor, original.AddedAt); {
+	grantorExpiry := f.expiryAt(grantor, original.AddedAt)
+
+	othersChangedExpiry := lastExpiryChange.At.After(original.AddedAt) && lastExpiryChange.Actor != original.AddedBy
+	grantorOwnedByGroup := grantorMembership.AddedBy == bus.SSOActor && grantorMembership.Role == bus.Owner &&
+		!grantorMembership.AddedAt.After(original.AddedAt) // already at the time of the grant
+
+	switch {
 	// Rule 2. The grantor's access was interrupted after they sent the invitation, which should have ended it.
 	case f.wasRevivedByKeyRotation(original.AddedBy, invitedAt, original.AddedAt /* usedAt */, m.Status == bus.Invited /* stillUsable */):
 		f.report(removeCommand, "%s is %s in room %s by an invitation that had ended, and that a new key of %s brought back",
@@ -241,15 +247,12 @@ func (f *violationFinder) checkMembership(room bus.Room, m bus.Membership, isGra
 		}
 
 	// Rule 4. The grantor isn't to blame if somebody else changed the member's expiry after the grant.
-	case expiresAfter(memberExpiry, grantorExpiry) &&
-		(!lastExpiryChange.At.After(original.AddedAt) || lastExpiryChange.Actor == original.AddedBy):
+	case expiresAfter(memberExpiry, grantorExpiry) && !othersChangedExpiry:
 		f.report(removeCommand, "%s is %s of room %s beyond %s, the end of the access of %s, who added them",
 			member.Handle, m.Role, room.ID, formatRFC3339(grantorExpiry), grantor.Handle)
 
 	// Rule 5.
-	case m.PermanentRole() == bus.Owner &&
-		grantorMembership.AddedBy == bus.SSOActor && grantorMembership.Role == bus.Owner && grantor.Role != bus.Admin && // owner through a group, and no admin
-		!grantorMembership.AddedAt.After(original.AddedAt): // and that was already so at the time of the grant
+	case m.PermanentRole() == bus.Owner && grantorOwnedByGroup && grantor.Role != bus.Admin:
 		f.report(removeCommand, "%s is a permanent owner of room %s, added by %s, who was owner only through a single sign-on group",
 			member.Handle, room.ID, grantor.Handle)
 	}
