@@ -34,17 +34,8 @@ func RequestAccess(ctx context.Context, s *Store, userKey bus.UserKey, request b
 		request.At = access.GrantTimestamp(state, userKey, "" /* no room */)
 
 		// A client sends its request again if the response is lost. Don't store it twice.
-		if len(requests) > 0 {
-			last := requests[len(requests)-1]
-			sameButForTime := request
-			sameButForTime.At = last.At
-			isRetry := sameButForTime == last && state.Now.Sub(last.At) < requestRetryWindow
-
-			// Even a retry is stored if it could fare better than the original. That is so if the user has since joined
-			// a room, which may qualify them for automatic approval, or if the original has become void.
-			if isRetry && !joinedRoomSince(state, userKey, last) && access.IsRequestValid(state, userKey, last) {
-				return false, nil
-			}
+		if len(requests) > 0 && isNeedlessRetry(state, userKey, request, requests[len(requests)-1]) {
+			return false, nil
 		}
 
 		if len(requests) >= bus.MaxAccessRequests {
@@ -60,6 +51,16 @@ func RequestAccess(ctx context.Context, s *Store, userKey bus.UserKey, request b
 	res.What = fmt.Sprintf("requested %s as %s in room %s; an owner has to approve",
 		bus.BriefDuration(request.Duration()), request.Role, request.Room)
 	return res, err
+}
+
+// isNeedlessRetry reports whether request only repeats last, the user's previous request, and so needn't be stored.
+func isNeedlessRetry(state access.State, userKey bus.UserKey, request, last bus.AccessRequest) bool {
+	request.At = last.At // compare everything but the time
+	isRetry := request == last && state.Now.Sub(last.At) < requestRetryWindow
+
+	// Even a retry is stored if it could fare better than the original. That is so if the user has since joined a room,
+	// which may qualify them for automatic approval, or if the original has become void.
+	return isRetry && !joinedRoomSince(state, userKey, last) && access.IsRequestValid(state, userKey, last)
 }
 
 // requestRetryWindow is the time within which an identical access request is treated as a retry of the previous one.

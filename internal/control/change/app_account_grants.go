@@ -27,9 +27,10 @@ func (s *Store) GrantAccount(ctx context.Context, account bus.AppAccount, userKe
 		_, hadDirectGrant := user.OwnGrant(account, state.Now)
 		oldGrant, _ := user.GrantFor(account, state.Now)
 
-		// Apply the request. The rest only builds the summary, so grantErr needn't be checked here. Both returns pass
-		// it on, and updateLogins then discards the change.
-		updated, grantErr := grantAccount(state, s.caller.Name, user, account, request)
+		updated, err := grantAccount(state, s.caller.Name, user, account, request)
+		if err != nil {
+			return loginChange{}, err
+		}
 
 		newGrant, hasAccess := updated.GrantFor(account, state.Now)
 		if !hasAccess {
@@ -39,17 +40,10 @@ func (s *Store) GrantAccount(ctx context.Context, account bus.AppAccount, userKe
 				user: updated, disconnect: true,
 				summary:        fmt.Sprintf("left account %s of %s to their groups, which do not give it", account, user.Handle),
 				alreadySummary: fmt.Sprintf("already_left: no group gives %s account %s", user.Handle, account),
-			}, grantErr
+			}, nil
 		}
 
-		// For example: "<permissions>, until <time>, as their default".
-		terms := newGrant.String()
-		if newGrant.MaxConnections != 0 {
-			terms += ", " + newGrant.MaxConnections.String()
-		}
-		if newGrant.ExpiresAt != nil {
-			terms += ", until " + formatExpiry(newGrant.ExpiresAt)
-		}
+		terms := describeGrantTerms(newGrant)
 		if updated.DefaultAccount == account {
 			terms += ", as their default"
 		}
@@ -61,8 +55,20 @@ func (s *Store) GrantAccount(ctx context.Context, account bus.AppAccount, userKe
 			// Connections with outdated permissions can exist if the user already had a grant, directly or from a
 			// group, or if their default account changes.
 			disconnect: hadDirectGrant || request.Default || oldGrant.IsByGroup(),
-		}, grantErr
+		}, nil
 	})
+}
+
+// describeGrantTerms describes what grant gives, as in "<permissions>, until <time>".
+func describeGrantTerms(grant bus.AccountGrant) string {
+	terms := grant.String()
+	if grant.MaxConnections != 0 {
+		terms += ", " + grant.MaxConnections.String()
+	}
+	if grant.ExpiresAt != nil {
+		terms += ", until " + formatExpiry(grant.ExpiresAt)
+	}
+	return terms
 }
 
 // RevokeAccount removes user k's access to an application account, invalidates their login tokens for it, and closes

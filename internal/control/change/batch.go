@@ -63,13 +63,7 @@ func (b *batch) end() {
 // it refreshes the View and calls plan again, until ctx is canceled.
 func (b *batch) commit(ctx context.Context, plan func() (plannedWrite, error)) error {
 	for {
-		b.holdCaller() // delays changes to the caller's own access while plan decides
-		planned, err := plan()
-		if err == nil && planned.record != nil {
-			err = retryOnConflict(b.commitOnce(ctx, planned))
-		}
-		b.End() // releases the hold on the caller, and any write lock that plan took
-		if !errors.Is(err, errRaced) {
+		if err := b.tryCommit(ctx, plan); !errors.Is(err, errRaced) {
 			return err
 		}
 
@@ -77,6 +71,18 @@ func (b *batch) commit(ctx context.Context, plan func() (plannedWrite, error)) e
 			return err
 		}
 	}
+}
+
+// tryCommit calls plan once, and writes the record that it returns, if any. A lost compare-and-set gives errRaced.
+func (b *batch) tryCommit(ctx context.Context, plan func() (plannedWrite, error)) error {
+	b.holdCaller() // delays changes to the caller's own access while plan decides
+	defer b.End()  // releases the hold on the caller, and any write lock that plan took
+
+	planned, err := plan()
+	if err != nil || planned.record == nil {
+		return err
+	}
+	return retryOnConflict(b.commitOnce(ctx, planned))
 }
 
 // commitOnce makes one attempt at the planned write, and waits until this process's View (its cached records) shows the

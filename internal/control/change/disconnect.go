@@ -3,6 +3,7 @@ package change
 import (
 	"context"
 	"slices"
+	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
@@ -95,22 +96,7 @@ func (a *Attempt) closeStaleConnectionsAnd(
 // sweepServers lists the users' connections on every server, and closes those with permissions that the user no longer
 // has, or that alsoClose selects. It records the outcome in res.Swept, and returns the servers' lists.
 func (a *Attempt) sweepServers(ctx context.Context, res *Result, users []bus.UserKey, alsoClose func(access.Session) bool) sys.ConnectionLists {
-	// The servers can filter by only one user. The zero key lists the connections of all users.
-	userFilter := bus.UserKey{}
-	if len(users) == 1 {
-		userFilter = users[0]
-	}
-
-	// Get the node names, and then the connections. A failure of either is handled below.
-	var lists sys.ConnectionLists
-	nodes, err := a.servers.nodeNames(ctx, false /* skipCache */)
-
-	// Wait longer if the acknowledgements of the change (res.Proven) show that every server is up, because a slow
-	// server is then busy rather than dead.
-	timeout := chooseSweepTimeout(res.Proven, nodes)
-	if err == nil {
-		lists, err = a.servers.listConnections(ctx, userFilter, "" /* all nodes */, timeout, leafAccountsOf(a.State(), users)...)
-	}
+	lists, timeout, err := a.listForSweep(ctx, users, res.Proven)
 	if err != nil {
 		a.log.Warn("the list of nodes cannot be read, so old connections may be open", "err", err)
 		res.Swept = &DisconnectResult{Missing: []string{bus.UnknownNodes}}
@@ -139,6 +125,27 @@ func (a *Attempt) sweepServers(ctx context.Context, res *Result, users []bus.Use
 		return state.Exceeds(session, currentAccess) || alsoClose(session)
 	})
 	return lists
+}
+
+// listForSweep asks every server for the connections of users, and possibly of others. It also returns how long to wait
+// for a server, which depends on the acknowledgements of the change in proven.
+func (a *Attempt) listForSweep(ctx context.Context, users []bus.UserKey, proven lease.Proven) (sys.ConnectionLists, time.Duration, error) {
+	nodes, err := a.servers.nodeNames(ctx, false /* skipCache */)
+	if err != nil {
+		return sys.ConnectionLists{}, 0, err
+	}
+
+	// The servers can filter by only one user. The zero key lists the connections of all users.
+	userFilter := bus.UserKey{}
+	if len(users) == 1 {
+		userFilter = users[0]
+	}
+
+	// Wait longer if the acknowledgements show that every server is up, because a slow server is then busy rather than
+	// dead.
+	timeout := chooseSweepTimeout(proven, nodes)
+	lists, err := a.servers.listConnections(ctx, userFilter, "" /* all nodes */, timeout, leafAccountsOf(a.State(), users)...)
+	return lists, timeout, err
 }
 
 // leafAccountsOf returns the application accounts for which one of the users has, or had, a login token for a leaf

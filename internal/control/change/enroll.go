@@ -118,10 +118,10 @@ func (s *Store) Enroll(ctx context.Context, plan *EnrollmentPlan) (Result, error
 	default: // the host reclaims the username of an absent host
 		err = writes.replaceHost(ctx, plan)
 	}
-	if err == nil {
-		err = writes.finishEnrollment(ctx, plan)
-	}
 	if err != nil {
+		return Result{}, err
+	}
+	if err := writes.finishEnrollment(ctx, plan); err != nil {
 		return Result{}, err
 	}
 
@@ -188,10 +188,13 @@ func changedMeanwhileError(what string) error {
 func (p *EnrollmentPlan) recheck(state access.State) (enrollment, error) {
 	invite, _, _ := access.InviteByID(state, p.invite.ID)
 	decision, err := decideEnrollment(state, invite, p.key, p.handle)
-	if err == nil && !decision.isEnrolled && decision.replaces.Revision != p.replaces.Revision {
-		err = changedMeanwhileError("the user " + string(p.handle))
+	if err != nil {
+		return decision, err
 	}
-	return decision, err
+	if !decision.isEnrolled && decision.replaces.Revision != p.replaces.Revision {
+		return decision, changedMeanwhileError("the user " + string(p.handle))
+	}
+	return decision, nil
 }
 
 // registerHost reserves a new username, which grants nothing, and then writes the host's user record. If the record is
@@ -258,68 +261,80 @@ func (b *batch) replaceHost(ctx context.Context, plan *EnrollmentPlan) error {
 //
 // A rebuilt host, which has taken over the username of an absent host with a new key, needs two more steps. Its key is
 // activated first, and the old key is removed from its rooms last.
-//
-// Each callback below returns the record to write, or no record (nil or an empty plannedWrite) to write nothing.
 func (b *batch) finishEnrollment(ctx context.Context, plan *EnrollmentPlan) error {
 	host, _, _ := b.State().User(plan.key)
-
-	// Activate a rebuilt host's key. Until then it is suspended, and Becomes holds the status that it is due to get.
-	if host.Becomes != "" {
-		err := b.commitUser(ctx, enrollmentQueue, func(state access.State) (*bus.User, error) {
-			current, _, _ := state.User(plan.key)
-			if err := checkEnrolledHost(state, current); err != nil || current.Becomes == "" {
-				return nil, err
-			}
-			current.Status = current.Becomes
-			current.Becomes = ""
-			return &current, nil
-		})
-		if err != nil {
+	if host.Becomes != "" { // the status that a rebuilt host's key is due to get
+		if err := b.activateHost(ctx, plan.key); err != nil {
 			return err
 		}
 	}
 
-	// Add the host to the invite's rooms.
 	for _, invited := range plan.invite.Rooms {
-		err := b.commit(ctx, func() (plannedWrite, error) {
-			state, cond := b.beginMembershipWrite(ctx, invited.Room, plan.key)
-			current, _, _ := state.User(plan.key)
-			if !needsInvitedRoom(state, current, invited.Room) {
-				return plannedWrite{}, checkEnrolledHost(state, current)
-			}
-
-			role, topics := hostGrant(state, current, invited) // for a rebuilt host, no more than its former key had
-
-			// Start from the host's present state in the room, set the topics, and then add it with the role.
-			edit := transitionsBy(b.caller, state)
-			membership := edit.Add(edit.SetTopics(transition.Current(state, invited.Room, plan.key), topics),
-				role, nil /* no expiry */)
-			return plannedWrite{access.MemberKey(invited.Room, plan.key), membership, cond}, checkRoomLimit(state, plan.key)
-		})
-		if err != nil {
+		if err := b.addHostToRoom(ctx, plan.key, invited); err != nil {
 			return err
 		}
 	}
 
-	// Remove the old key from its rooms. IsReclaimed is true for a rebuilt host, and Rotates is then the old key.
-	if !host.IsReclaimed() {
+	if !host.IsReclaimed() { // true for a rebuilt host, and Rotates is then the old key
 		return nil
 	}
 	for _, oldMembership := range b.State().MembershipsOf(*host.Rotates) {
-		err := b.commit(ctx, func() (plannedWrite, error) {
-			state, cond := b.beginMembershipWrite(ctx, oldMembership.Room, oldMembership.User)
-			membership, _, _ := state.Membership(oldMembership.Room, oldMembership.User)
-			if membership.Status != bus.Present {
-				return plannedWrite{}, nil
-			}
-			return plannedWrite{access.MemberKey(membership.Room, membership.User), transitionsBy(b.caller, state).Retire(membership), cond}, nil
-		})
-		if err != nil {
+		if err := b.retireMembership(ctx, oldMembership.Room, oldMembership.User); err != nil {
 			return err
 		}
 	}
-
 	return nil
+}
+
+// activateHost gives a rebuilt host's key, which is suspended until then, the status in its Becomes field.
+func (b *batch) activateHost(ctx context.Context, key bus.UserKey) error {
+	return b.commitUser(ctx, enrollmentQueue, func(state access.State) (*bus.User, error) {
+		host, _, _ := state.User(key)
+		if err := checkEnrolledHost(state, host); err != nil {
+			return nil, err
+		}
+		if host.Becomes == "" {
+			return nil, nil // already done, so write nothing
+		}
+
+		host.Status = host.Becomes
+		host.Becomes = ""
+		return &host, nil
+	})
+}
+
+// addHostToRoom adds the host with that key to one of its invite's rooms, unless that isn't needed.
+func (b *batch) addHostToRoom(ctx context.Context, key bus.UserKey, invited bus.InvitedRoom) error {
+	return b.commit(ctx, func() (plannedWrite, error) {
+		state, cond := b.beginMembershipWrite(ctx, invited.Room, key)
+		host, _, _ := state.User(key)
+		if !needsInvitedRoom(state, host, invited.Room) {
+			return plannedWrite{}, checkEnrolledHost(state, host)
+		}
+		if err := checkRoomLimit(state, key); err != nil {
+			return plannedWrite{}, err
+		}
+
+		role, topics := hostGrant(state, host, invited) // for a rebuilt host, no more than its former key had
+		edit := transitionsBy(b.caller, state)
+		membership := edit.SetTopics(transition.Current(state, invited.Room, key), topics)
+		membership = edit.Add(membership, role, nil /* no expiry */)
+		return plannedWrite{access.MemberKey(invited.Room, key), membership, cond}, nil
+	})
+}
+
+// retireMembership removes a replaced key from a room, if it is still a member.
+func (b *batch) retireMembership(ctx context.Context, room bus.RoomID, oldKey bus.UserKey) error {
+	return b.commit(ctx, func() (plannedWrite, error) {
+		state, cond := b.beginMembershipWrite(ctx, room, oldKey)
+		membership, _, _ := state.Membership(room, oldKey)
+		if membership.Status != bus.Present {
+			return plannedWrite{}, nil
+		}
+
+		retired := transitionsBy(b.caller, state).Retire(membership)
+		return plannedWrite{access.MemberKey(membership.Room, membership.User), retired, cond}, nil
+	})
 }
 
 // rewriteIfUnconfirmed handles a host that repeats its enrollment soon after the first one, which may have been

@@ -44,16 +44,8 @@ func decideEnrollment(state access.State, invite access.ReusableInvite, key bus.
 		return enrollment{handle: user.Handle, isEnrolled: true}, checkEnrolledHost(state, user)
 	}
 
-	// Anything else needs an invite that is still usable.
-	if reason := invalidatedReason(state, invite); reason != "" {
-		return enrollment{}, invalidInviteError(reason)
-	}
-	if !state.Now.Before(invite.ExpiresAt) {
-		return enrollment{}, invalidInviteError("expired")
-	}
-	if hasOnlyArchivedRooms(state, invite) {
-		return enrollment{}, bus.E(bus.Conflict, "no more hosts can join with this invite: %s", roomsArchivedReason).
-			WithHint("ask an admin for a new invite")
+	if err := checkInviteUsable(state, invite); err != nil {
+		return enrollment{}, err
 	}
 
 	// Choose the username. An interrupted reclaim keeps the one that it was after. Any other key must be new.
@@ -91,11 +83,7 @@ func decideEnrollment(state access.State, invite access.ReusableInvite, key bus.
 		reason = "another host has reclaimed it"
 	}
 	if reason != "" {
-		hint := "choose a different username with --handle"
-		if nameHolder.Enrollment != nil && !isEnrolledBy(nameHolder, invite.ID) {
-			hint += "; to rebuild that host, an admin gives its own invite a new token: unibusctl invite renew --help"
-		}
-		return enrollment{}, bus.E(bus.Conflict, "handle %s is taken: %s", handle, reason).WithHint("%s", bus.ShellLiteral(hint))
+		return enrollment{}, notReclaimableError(invite, handle, nameHolder, reason)
 	}
 
 	decision := enrollment{handle: handle, replaces: access.UserRevision{User: nameHolder, Revision: revision}}
@@ -106,6 +94,30 @@ func decideEnrollment(state access.State, invite access.ReusableInvite, key bus.
 		decision.requiredAbsence = time.Duration(invite.Reuse.ReclaimAfter) * time.Second
 	}
 	return decision, nil
+}
+
+// checkInviteUsable returns an error if no more hosts can join with invite, whatever their username.
+func checkInviteUsable(state access.State, invite access.ReusableInvite) error {
+	if reason := invalidatedReason(state, invite); reason != "" {
+		return invalidInviteError(reason)
+	}
+	if !state.Now.Before(invite.ExpiresAt) {
+		return invalidInviteError("expired")
+	}
+	if hasOnlyArchivedRooms(state, invite) {
+		return bus.E(bus.Conflict, "no more hosts can join with this invite: %s", roomsArchivedReason).
+			WithHint("ask an admin for a new invite")
+	}
+	return nil
+}
+
+// notReclaimableError returns the error for a host that can't take over the username handle from holder with invite.
+func notReclaimableError(invite access.ReusableInvite, handle bus.Handle, holder bus.User, reason string) error {
+	hint := "choose a different username with --handle"
+	if holder.Enrollment != nil && !isEnrolledBy(holder, invite.ID) {
+		hint += "; to rebuild that host, an admin gives its own invite a new token: unibusctl invite renew --help"
+	}
+	return bus.E(bus.Conflict, "handle %s is taken: %s", handle, reason).WithHint("%s", bus.ShellLiteral(hint))
 }
 
 const roomsArchivedReason = "all of its rooms are archived"

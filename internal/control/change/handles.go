@@ -33,10 +33,13 @@ type Reservation struct {
 
 // DecodeReservation decodes a record of the handles bucket.
 func DecodeReservation(r stream.Record) (reservation Reservation, err error) {
-	if err = json.Unmarshal(r.Value, &reservation); err == nil && (reservation.V != 1 || string(reservation.Handle) != r.Key) {
-		err = errors.New("the handle in the record differs from the one that it is stored under")
+	if err := json.Unmarshal(r.Value, &reservation); err != nil {
+		return reservation, err
 	}
-	return reservation, err
+	if reservation.V != 1 || string(reservation.Handle) != r.Key {
+		return reservation, errors.New("the handle in the record differs from the one that it is stored under")
+	}
+	return reservation, nil
 }
 
 // handleClaim has everything needed to decide whether a user may take a username.
@@ -107,16 +110,24 @@ func (a *Attempt) writeReservation(ctx context.Context, claim handleClaim, owner
 	}
 
 	reservation := Reservation{V: 1, User: ownerKey, Handle: claim.handle, Invites: claim.inviteID}
-	previous := Reservation{V: 1, Handle: claim.handle} // the record to put back; for a new name, one without an owner
 
 	// Most usernames are new, so first try to create the record. The zero writeCondition requires that none exists.
 	writtenRev, err := a.write(ctx, stream.Handles, string(claim.handle), reservation, writeCondition{})
+	if bus.CodeOf(err) == bus.Conflict {
+		return a.replaceReservation(ctx, claim, reservation)
+	}
 
-	// In this loop, err is the result of the latest write. A conflict means that the name has a reservation already.
-	// Read that, check that it may be replaced, and overwrite it. Try once more if another writer gets in between.
-	for try := 0; bus.CodeOf(err) == bus.Conflict && try < 2; try++ {
-		var previousRev uint64
-		if previous, previousRev, err = a.readReservation(ctx, claim.handle); err != nil {
+	ownerless := Reservation{V: 1, Handle: claim.handle} // the record to put back for a new name
+	return reservedHandle{ownerless, writtenRev}, err
+}
+
+// replaceReservation overwrites the existing reservation of claim.handle with reservation, if it may be replaced. It
+// tries once more if another writer gets in between. The result is what the caller needs to undo the write.
+func (a *Attempt) replaceReservation(ctx context.Context, claim handleClaim, reservation Reservation) (reservedHandle, error) {
+	const maxTries = 2
+	for try := 1; ; try++ {
+		previous, previousRev, err := a.readReservation(ctx, claim.handle)
+		if err != nil {
 			return reservedHandle{}, err
 		}
 
@@ -138,14 +149,16 @@ func (a *Attempt) writeReservation(ctx context.Context, claim handleClaim, owner
 		if reservation.Invites, err = a.updatedInviteList(ctx, previous, claim.inviteID); err != nil {
 			return reservedHandle{}, err
 		}
-		writtenRev, err = a.write(ctx, stream.Handles, string(claim.handle), reservation, writeCondition{revision: previousRev})
-	}
 
-	// Both attempts to overwrite have lost a race.
-	if bus.CodeOf(err) == bus.Conflict {
-		err = bus.E(bus.Conflict, "someone else is currently registering the username %s", claim.handle)
+		writtenRev, err := a.write(ctx, stream.Handles, string(claim.handle), reservation, writeCondition{revision: previousRev})
+		reserved := reservedHandle{previous, writtenRev}
+		if bus.CodeOf(err) != bus.Conflict {
+			return reserved, err
+		}
+		if try == maxTries {
+			return reserved, bus.E(bus.Conflict, "someone else is currently registering the username %s", claim.handle)
+		}
 	}
-	return reservedHandle{previous, writtenRev}, err
 }
 
 // checkHandleAvailable returns an error if claim.handle is a reserved name that caller may not use, or belongs to

@@ -34,17 +34,9 @@ func (s *Store) CreateHook(ctx context.Context, id bus.RoomID, key bus.UserKey, 
 				id)
 		}
 
-		// A hook is stored as a special kind of user. Fill in the settings for a webhook.
+		// A hook is stored as a special kind of user.
 		hookUser := a.newUser(key, bus.HookHandle(key), bus.Member)
-		hookUser.Hook = &bus.Hook{
-			Room: id, Name: request.Name, Topic: cmp.Or(request.Topic, string(request.Name)), Template: request.Template,
-			Signed: request.Signed, ExpectSeconds: int64(request.Expect / time.Second),
-		}
-
-		// A read token has none of those settings, so start over.
-		if request.Reads {
-			hookUser.Hook = &bus.Hook{Room: id, Name: request.Name, Reads: true}
-		}
+		hookUser.Hook = hookSettings(id, request)
 		if err := addHookSecret(state, a.caller, &hookUser, secret, request.TTL); err != nil {
 			return Result{}, err
 		}
@@ -54,6 +46,17 @@ func (s *Store) CreateHook(ctx context.Context, id bus.RoomID, key bus.UserKey, 
 		return res, retryOnConflict(err)
 	})
 	return hookCreatedResponse(s.State(), secret, key, res, err)
+}
+
+// hookSettings returns the settings to store for a new webhook or read token of room id.
+func hookSettings(id bus.RoomID, request bus.NewHook) *bus.Hook {
+	if request.Reads {
+		return &bus.Hook{Room: id, Name: request.Name, Reads: true}
+	}
+	return &bus.Hook{
+		Room: id, Name: request.Name, Topic: cmp.Or(request.Topic, string(request.Name)), Template: request.Template,
+		Signed: request.Signed, ExpectSeconds: int64(request.Expect / time.Second),
+	}
 }
 
 // capExpiry returns the earlier of requested and the expiry that an admin has set for creator, so that what creator

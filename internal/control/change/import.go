@@ -1,7 +1,6 @@
 package change
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -125,8 +124,13 @@ func (s *Store) ImportRoom(ctx context.Context, imported ImportedRoom) (Result, 
 func (s *Store) ImportMember(ctx context.Context, id bus.RoomID, userKey bus.UserKey, role bus.RoomRole) (Result, error) {
 	return s.withRetry(ctx, access.MemberKey(id, userKey), func(a *Attempt) (Result, error) {
 		state, cond := a.beginMembershipWrite(ctx, id, userKey)
-		if err := cmp.Or(requireActiveRoom(state, id), requireUserCanJoinRooms(state, userKey),
-			state.Unreadable(access.MemberKey(id, userKey))); err != nil {
+		if err := requireActiveRoom(state, id); err != nil {
+			return Result{}, err
+		}
+		if err := requireUserCanJoinRooms(state, userKey); err != nil {
+			return Result{}, err
+		}
+		if err := state.Unreadable(access.MemberKey(id, userKey)); err != nil {
 			return Result{}, err
 		}
 		if existing, _, ok := state.Membership(id, userKey); ok {
@@ -143,8 +147,13 @@ func (s *Store) ImportMember(ctx context.Context, id bus.RoomID, userKey bus.Use
 
 		// Check it like any other grant: the topics must be acceptable, the caller must be entitled to give this role
 		// permanently, and the user must have room for another membership.
-		if err := cmp.Or(checkGrantedTopics(state, grant, startingPoint, membership), checkMayGrantIncrease(state, grant, startingPoint, membership),
-			checkRoomLimit(state, userKey)); err != nil {
+		if err := checkGrantedTopics(state, grant, startingPoint, membership); err != nil {
+			return Result{}, err
+		}
+		if err := checkMayGrantIncrease(state, grant, startingPoint, membership); err != nil {
+			return Result{}, err
+		}
+		if err := checkRoomLimit(state, userKey); err != nil {
 			return Result{}, err
 		}
 

@@ -1,7 +1,6 @@
 package change
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -50,55 +49,75 @@ func (s *Store) RedeemInvite(ctx context.Context, token string, key bus.UserKey,
 	defer a.End()
 
 	// Settle the username before the invite is bound, so that a bad name doesn't use up the invite.
-	switch {
-	case inv.Handle != "" && handle != "" && handle != inv.Handle:
-		return Result{}, bus.E(bus.Conflict, "this invite can only be used with the username %s", inv.Handle).
-			WithHint("run the command again without --handle")
-	case inv.Handle != "":
-		handle = inv.Handle
-		if inv.Status == bus.InviteOpen { // the invite reserves the name, but an earlier release may have given it away
-			if err := checkHandleAvailable(a.State(), Caller{Name: inv.CreatedBy},
-				&handleClaim{handle: handle, key: key, invited: true}); err != nil {
-				return Result{}, err
-			}
-		}
-	case handle == "":
-		return Result{}, bus.E(bus.Invalid, "this invite doesn't include a username, so you need to choose one").
-			WithHint("run the command again with --handle NAME")
-	default: // the rules for new users apply to a chosen name, even if an admin made the invite
-		if err := cmp.Or(bus.CheckReservedHandle(handle, false /* byOps */), a.checkChosenHandle(ctx, handle, key)); err != nil {
-			if busErr := new(bus.Error); bus.CodeOf(err) == bus.Conflict && errors.As(err, &busErr) {
-				return Result{}, busErr.WithHint("choose a different username with --handle")
-			}
-			return Result{}, err
-		}
+	handle, err = a.chooseInvitedHandle(ctx, inv, key, handle)
+	if err != nil {
+		return Result{}, err
 	}
-
-	// Bind the invite to this key, unless an interrupted call has done so.
-	if inv.Status == bus.InviteOpen {
-		if err := requireUnregistered(a.State(), key); err != nil {
-			return Result{}, err
-		}
-		now := a.timestamp()
-		inv.Status = bus.InviteUsed
-		inv.UsedBy = &key
-		inv.UsedAt = &now
-		if _, err := a.write(ctx, stream.Invites, inv.ID, inv, writeCondition{revision: rev}); err != nil {
-			if bus.CodeOf(err) == bus.Conflict {
-				return Result{}, invalidInviteError("somebody else has just used it")
-			}
+	if inv.Status == bus.InviteOpen { // otherwise an interrupted call has bound it
+		if err := a.bindInvite(ctx, &inv, rev, key); err != nil {
 			return Result{}, err
 		}
 	}
 	a.End()
 
-	// Register the user and add them to the rooms. From here on, the Store checks the inviter before each write.
-	s = s.As(s.inviterAsCaller(inv))
-	res, err := s.registerInvitedUser(ctx, inv, key, handle)
+	// From here on, the Store checks the inviter before each write.
+	asInviter := s.As(s.inviterAsCaller(inv))
+	res, err := asInviter.registerInvitedUser(ctx, inv, key, handle)
 	if err != nil {
 		return res, err
 	}
+	return res, asInviter.joinInvitedRooms(ctx, inv, key)
+}
 
+// chooseInvitedHandle returns the username with which key redeems inv, or an error if it isn't available. requested is
+// the name that the user has chosen, and may be empty if the invite specifies one.
+func (a *Attempt) chooseInvitedHandle(ctx context.Context, inv invite, key bus.UserKey, requested bus.Handle) (bus.Handle, error) {
+	switch {
+	case inv.Handle == "" && requested == "":
+		return "", bus.E(bus.Invalid, "this invite doesn't include a username, so you need to choose one").
+			WithHint("run the command again with --handle NAME")
+	case inv.Handle == "": // the rules for new users apply to a chosen name, even if an admin made the invite
+		err := a.checkNewUserHandle(ctx, requested, key)
+		if busErr, ok := errors.AsType[*bus.Error](err); ok && bus.CodeOf(err) == bus.Conflict {
+			return "", busErr.WithHint("choose a different username with --handle")
+		}
+		return requested, err
+	case requested != "" && requested != inv.Handle:
+		return "", bus.E(bus.Conflict, "this invite can only be used with the username %s", inv.Handle).
+			WithHint("run the command again without --handle")
+	case inv.Status == bus.InviteOpen: // the invite reserves the name, but an earlier release may have given it away
+		claim := handleClaim{handle: inv.Handle, key: key, invited: true}
+		return inv.Handle, checkHandleAvailable(a.State(), Caller{Name: inv.CreatedBy}, &claim)
+	}
+	return inv.Handle, nil
+}
+
+// checkNewUserHandle returns an error unless the new user with that key may choose the username handle.
+func (a *Attempt) checkNewUserHandle(ctx context.Context, handle bus.Handle, key bus.UserKey) error {
+	if err := bus.CheckReservedHandle(handle, false /* byOps */); err != nil {
+		return err
+	}
+	return a.checkChosenHandle(ctx, handle, key)
+}
+
+// bindInvite marks the open invite inv as used by key, and stores it if its record still has the revision rev.
+func (a *Attempt) bindInvite(ctx context.Context, inv *invite, rev uint64, key bus.UserKey) error {
+	if err := requireUnregistered(a.State(), key); err != nil {
+		return err
+	}
+
+	inv.Status = bus.InviteUsed
+	inv.UsedBy = &key
+	inv.UsedAt = new(a.timestamp())
+	_, err := a.write(ctx, stream.Invites, inv.ID, *inv, writeCondition{revision: rev})
+	if bus.CodeOf(err) == bus.Conflict {
+		return invalidInviteError("somebody else has just used it")
+	}
+	return err
+}
+
+// joinInvitedRooms adds the user with that key to the rooms of inv.
+func (s *Store) joinInvitedRooms(ctx context.Context, inv invite, key bus.UserKey) error {
 	for _, invited := range inv.Rooms {
 		// Skip a room that the user has been in already. A repeated call must not undo a removal or a departure.
 		if _, _, ok := s.core.State().Membership(invited.Room, key); ok {
@@ -111,10 +130,10 @@ func (s *Store) RedeemInvite(ctx context.Context, token string, key bus.UserKey,
 			continue
 		}
 		if err != nil {
-			return res, err
+			return err
 		}
 	}
-	return res, nil
+	return nil
 }
 
 // registerInvitedUser registers the user of an invite. If an interrupted call has already done so, it makes sure that

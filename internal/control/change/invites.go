@@ -106,7 +106,10 @@ func (s *Store) CreateInvite(ctx context.Context, req bus.NewInvite) (bus.Invite
 	defer a.End()
 
 	state := a.State()
-	if err := cmp.Or(checkInvitedRooms(state, req.Rooms), checkGrantableAccounts(req.Accounts)); err != nil {
+	if err := checkInvitedRooms(state, req.Rooms); err != nil {
+		return bus.InviteCreated{}, err
+	}
+	if err := checkGrantableAccounts(req.Accounts); err != nil {
 		return bus.InviteCreated{}, err
 	}
 
@@ -118,11 +121,43 @@ func (s *Store) CreateInvite(ctx context.Context, req bus.NewInvite) (bus.Invite
 	}
 
 	token := newInviteToken()
+	inv := a.newInvite(state, req, token)
+	if err := inv.validate(); err != nil {
+		return bus.InviteCreated{}, bus.E(bus.Invalid, "this invite is refused: %w", err)
+	}
+
+	// Nobody may give access for longer than they have it. An invite for an admin gets a stricter check (Control),
+	// because the caller could redeem it to get back in after losing their own access.
+	delegation := access.Delegation{Until: inv.latestUserExpiry(), Control: inv.Role == bus.Admin}
+	if err := access.MayDelegate(state, a.caller.Name, delegation); err != nil {
+		return bus.InviteCreated{}, err
+	}
+
+	rev, err := a.write(ctx, stream.Invites, inv.ID, inv, writeCondition{})
+	if err != nil {
+		return bus.InviteCreated{}, err
+	}
+
+	// Reserve the username. If that fails, somebody has just taken it, so withdraw the invite. A failure to withdraw is
+	// harmless, because nobody has the token.
+	if inv.Handle != "" {
+		if err := a.reserveForInvite(ctx, inv.Handle, inv.ID); err != nil {
+			_, _, _ = a.withdrawInvite(ctx, inv.ID)
+			return bus.InviteCreated{}, err
+		}
+	}
+	return bus.InviteCreated{InviteInfo: inv.info(rev), Token: token.String()}, nil
+}
+
+// newInvite builds the record of the single-use invite that req asks for, to be redeemed with token.
+func (a *Attempt) newInvite(state access.State, req bus.NewInvite, token inviteToken) invite {
 	inv := invite{
-		V: 1, ID: token.id, Secret: token.hash(), Status: bus.InviteOpen, Role: req.Role, Handle: req.Handle, Rooms: req.Rooms,
-		ExpiresAt: a.timestamp().Add(cmp.Or(req.TTL,
-			bus.DefaultInviteTTL)), Access: int64(req.Access / time.Second), CreatedBy: a.caller.Name,
-		CreatedAt: access.GrantTimestamp(state, a.caller.Key, "" /* no room */), Accounts: req.Accounts, DefaultAccount: req.DefaultAccount,
+		V: 1, ID: token.id, Secret: token.hash(), Status: bus.InviteOpen,
+		Role: req.Role, Handle: req.Handle, Rooms: req.Rooms, Accounts: req.Accounts, DefaultAccount: req.DefaultAccount,
+		ExpiresAt: a.timestamp().Add(cmp.Or(req.TTL, bus.DefaultInviteTTL)),
+		Access:    int64(req.Access / time.Second),
+		CreatedBy: a.caller.Name,
+		CreatedAt: access.GrantTimestamp(state, a.caller.Key, "" /* no room */),
 	}
 
 	// If the request doesn't limit the user's access, a new user who isn't an admin inherits the caller's expiry.
@@ -137,46 +172,26 @@ func (s *Store) CreateInvite(ctx context.Context, req bus.NewInvite) (bus.Invite
 			inv.ExpiresAt = *inv.Until
 		}
 	}
+	return inv
+}
 
-	if err := inv.validate(); err != nil {
-		return bus.InviteCreated{}, bus.E(bus.Invalid, "this invite is refused: %w", err)
+// latestUserExpiry returns the latest time at which the invited user's access can end, or nil if it never does. With
+// Access, that comes from redeeming the token at the last moment.
+func (i invite) latestUserExpiry() *time.Time {
+	if i.Access == 0 {
+		return i.Until
 	}
-
-	// Nobody may give access for longer than they have it. So work out the latest possible expiry of the new user, in
-	// invitee.ExpiresAt. With Access, that comes from redeeming the token at the last moment.
-	invitee := bus.User{Role: inv.Role, ExpiresAt: inv.Until}
-	if inv.Access != 0 {
-		latestExpiry := inv.ExpiresAt.Add(time.Duration(inv.Access) * time.Second)
-		invitee.ExpiresAt = &latestExpiry
-	}
-
-	// An invite for an admin gets a stricter check (Control), because the caller could redeem it to get back in after
-	// losing their own access.
-	if err := access.MayDelegate(state, a.caller.Name,
-		access.Delegation{Until: invitee.ExpiresAt, Control: inv.Role == bus.Admin}); err != nil {
-		return bus.InviteCreated{}, err
-	}
-
-	rev, err := a.write(ctx, stream.Invites, inv.ID, inv, writeCondition{})
-
-	// Reserve the username. If that fails, somebody has just taken it, so withdraw the invite. A failure to withdraw is
-	// harmless, because nobody has the token.
-	if err == nil && inv.Handle != "" {
-		if err = a.reserveForInvite(ctx, inv.Handle, inv.ID); err != nil {
-			_, _, _ = a.withdrawInvite(ctx, inv.ID)
-		}
-	}
-	if err != nil {
-		return bus.InviteCreated{}, err
-	}
-	return bus.InviteCreated{InviteInfo: inv.info(rev), Token: token.String()}, nil
+	return new(i.ExpiresAt.Add(time.Duration(i.Access) * time.Second))
 }
 
 // checkInvitedRooms returns an error if an invite cannot give access to one of rooms: the room isn't active, or the
 // invite's topics aren't allowed there.
 func checkInvitedRooms(state access.State, rooms []bus.InvitedRoom) error {
 	for _, r := range rooms {
-		if err := cmp.Or(requireActiveRoom(state, r.Room), access.CheckTopics(state, r.Room, r.Role, r.Topics)); err != nil {
+		if err := requireActiveRoom(state, r.Room); err != nil {
+			return err
+		}
+		if err := access.CheckTopics(state, r.Room, r.Role, r.Topics); err != nil {
 			return err
 		}
 	}
@@ -260,13 +275,16 @@ func (s *Store) WithdrawInvite(ctx context.Context, id string) (info bus.InviteI
 func (a *Attempt) withdrawInvite(ctx context.Context, id string) (info bus.InviteInfo, already bool, err error) {
 	for {
 		inv, rev, err := a.readInvite(ctx, id)
-		if err == nil && inv.Status == bus.InviteUsed {
-			err = a.ensureCurrent(ctx) // needed to see whether the user has been registered
+		if err != nil {
+			return info, false, err
+		}
+		if inv.Status == bus.InviteUsed {
+			if err := a.ensureCurrent(ctx); err != nil { // needed to see whether the user has been registered
+				return info, false, err
+			}
 		}
 
 		switch {
-		case err != nil:
-			return info, false, err
 		case inv.Status == bus.InviteUsed && !isAbandonedInvite(a.State(), inv):
 			return info, false, bus.E(bus.Conflict, "invite %s was used by %s", id, inv.UsedBy).
 				WithHint("unibusctl user revoke %s", inv.UsedBy)

@@ -16,8 +16,10 @@ import (
 // settings, they are changed only if replace is true. If the new settings withdraw a key, the connections that logged
 // in with it are closed.
 func (s *Store) SetIssuer(ctx context.Context, name bus.IssuerName, settings bus.IssuerSettings, replace bool) (Result, error) {
-	_, err := bus.ParseIssuerName(string(name))
-	if err = cmp.Or(err, settings.Validate()); err != nil {
+	if _, err := bus.ParseIssuerName(string(name)); err != nil {
+		return Result{}, err
+	}
+	if err := settings.Validate(); err != nil {
 		return Result{}, err
 	}
 
@@ -50,19 +52,8 @@ func withIssuerSettings(state access.State, changedBy string, name bus.IssuerNam
 	}
 
 	updated := bus.Issuer{
-		V: bus.IssuerVersion, Name: name, URL: settings.URL, CA: settings.CA, Pasted: settings.Keys != "", Cluster: secrets.NewID(),
-		ChangedAt: *timestampOf(state), ChangedBy: changedBy,
-	}
-
-	// Cluster is a random ID for this unibus cluster, which is part of the audience of every issuer's tokens. The new
-	// ID from above is used only for the very first issuer. Otherwise the loop overwrites it with that of an existing
-	// issuer.
-	for _, existing := range state.Issuers() {
-		// Take this record's ID. If it is the issuer's own record, stop, so that an issuer never changes its ID even if
-		// the records disagree.
-		if updated.Cluster = existing.Cluster; existing.Name == name {
-			break
-		}
+		V: bus.IssuerVersion, Name: name, URL: settings.URL, CA: settings.CA, Pasted: settings.Keys != "",
+		Cluster: clusterIDFor(state, name), ChangedAt: *timestampOf(state), ChangedBy: changedBy,
 	}
 
 	// If the URL is the same, keep the signing keys, so that applications can log in until the next fetch.
@@ -75,6 +66,23 @@ func withIssuerSettings(state access.State, changedBy string, name bus.IssuerNam
 		updated.Keys, err = bus.ParseIssuerKeys([]byte(settings.Keys))
 	}
 	return updated, err
+}
+
+// clusterIDFor returns the random ID of this unibus cluster for the record of issuer name. The ID is part of the
+// audience of every issuer's tokens. The very first issuer gets a new one.
+func clusterIDFor(state access.State, name bus.IssuerName) string {
+	issuers := state.Issuers() // including removed ones
+	if len(issuers) == 0 {
+		return secrets.NewID()
+	}
+
+	// An issuer never changes its ID, even if the records disagree.
+	for _, existing := range issuers {
+		if existing.Name == name {
+			return existing.Cluster
+		}
+	}
+	return issuers[len(issuers)-1].Cluster
 }
 
 // checkIssuerChange returns an error if the admin changedBy may not add or change a token issuer with these settings.

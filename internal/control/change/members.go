@@ -1,7 +1,6 @@
 package change
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 
@@ -57,7 +56,10 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, userKey bus.User
 	return s.withRetry(ctx, access.MemberKey(id, userKey), func(a *Attempt) (Result, error) {
 		state, cond := a.beginMembershipWrite(ctx, id, userKey)
 		command := grantCommand{MemberGrant: grant, caller: a.caller, room: id, user: userKey}
-		if err := cmp.Or(requireActiveRoom(state, id), requireUserCanJoinRooms(state, userKey)); err != nil {
+		if err := requireActiveRoom(state, id); err != nil {
+			return Result{}, err
+		}
+		if err := requireUserCanJoinRooms(state, userKey); err != nil {
 			return Result{}, err
 		}
 

@@ -24,50 +24,14 @@ func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, onlyRoom
 	}
 
 	var impact bus.AccessLossImpact
-	now := state.Now
-
-	// If the user was an admin and may no longer invite, list the open, unexpired invites that they created.
-	if onlyRoom == "" && oldUser.Role == bus.Admin && cannotInviteReason(user, now) != "" {
-		all, err := s.core.listInvites(ctx)
-		if err != nil {
-			s.core.log.Warn("whether a user has left invites is not known", "user", user.Handle, "err", err)
-		}
-		impact.Invites = slices.DeleteFunc(append(all, reusableInviteInfos(state)...), func(i bus.InviteInfo) bool {
-			return i.Status != bus.InviteOpen || i.CreatedBy != user.Key.NKey() || !now.Before(i.ExpiresAt)
-		})
+	mayNoLongerInvite := oldUser.Role == bus.Admin && cannotInviteReason(user, state.Now) != ""
+	if onlyRoom == "" && mayNoLongerInvite {
+		impact.Invites = s.openInvitesBy(ctx, state, user)
 	}
-	// A newly set expiry counts as losing all rooms even if it is in the future, because it will leave the same rooms
-	// without an owner.
-	losesAllRooms := !user.ActiveAt(now) || (user.ExpiresAt != nil && !sameTime(user.ExpiresAt, oldUser.ExpiresAt))
-	for _, m := range state.MembershipsOf(user.Key) {
-		memberRoom, _, _ := state.Room(m.Room)
 
-		// Skip the rooms that the user hasn't lost. The two empty cases are the lost ones, and go on to the code below.
-		switch {
-		case user.RotatedTo != nil, memberRoom.Status != bus.RoomActive: // a new key takes over the rooms; an archived room doesn't matter
-			continue
-		case onlyRoom == "" && losesAllRooms: // lost, along with all others
-		case onlyRoom == m.Room && m.Status == bus.Removed && m.Role == bus.Owner: // lost by being removed as its owner
-		default:
-			continue
-		}
-
-		// List the user's invitations to this room that are no longer valid.
-		for _, invitation := range access.InvitationsTo(state, m.Room) {
-			if _, invalidReason := state.Invitation(invitation.Membership); invalidReason != "" && invitation.AddedBy == user.Key.NKey() {
-				invitee, _, _ := state.User(invitation.User)
-				impact.Invitations = append(impact.Invitations, bus.OpenInvitation{
-					Room: m.Room, User: invitation.User, Handle: invitee.Handle, Role: invitation.Role, ExpiresAt: invitation.ExpiresAt,
-				})
-			}
-		}
-
-		// If the user was an owner, go through the room's owners. List the room unless somebody else is a permanent
-		// one.
-		if m.Role == bus.Owner && !slices.ContainsFunc(access.SelectMembers(state, m.Room, false /* includeAbsent */, "" /* no user */, true /* includeOwners */),
-			func(member bus.MemberInfo) bool {
-				return member.SignPub != user.Key && member.IsPermanentOwner()
-			}) {
+	for _, m := range lostMemberships(state, oldUser, user, onlyRoom) {
+		impact.Invitations = append(impact.Invitations, lapsedInvitations(state, m.Room, user.Key)...)
+		if m.Role == bus.Owner && !hasOtherPermanentOwner(state, m.Room, user.Key) {
 			impact.Rooms = append(impact.Rooms, m.Room)
 		}
 	}
@@ -77,6 +41,63 @@ func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, onlyRoom
 		return nil
 	}
 	return &impact
+}
+
+// openInvitesBy returns the open, unexpired invites that user has created. A failure to list some is only logged.
+func (s *Store) openInvitesBy(ctx context.Context, state access.State, user bus.User) []bus.InviteInfo {
+	singleUse, err := s.core.listInvites(ctx)
+	if err != nil {
+		s.core.log.Warn("whether a user has left invites is not known", "user", user.Handle, "err", err)
+	}
+	return slices.DeleteFunc(append(singleUse, reusableInviteInfos(state)...), func(i bus.InviteInfo) bool {
+		return i.Status != bus.InviteOpen || i.CreatedBy != user.Key.NKey() || !state.Now.Before(i.ExpiresAt)
+	})
+}
+
+// lostMemberships returns the memberships of active rooms that a user has lost by the change from oldUser to user. If
+// onlyRoom isn't empty, the change concerned only that room, and counts only if it removed the user as an owner.
+func lostMemberships(state access.State, oldUser, user bus.User, onlyRoom bus.RoomID) (lost []bus.Membership) {
+	if user.RotatedTo != nil { // a new key takes over the rooms
+		return nil
+	}
+
+	// A newly set expiry counts as losing all rooms even if it is in the future, because it will leave the same rooms
+	// without an owner.
+	hasNewExpiry := user.ExpiresAt != nil && !sameTime(user.ExpiresAt, oldUser.ExpiresAt)
+	losesAllRooms := onlyRoom == "" && (!user.ActiveAt(state.Now) || hasNewExpiry)
+
+	for _, m := range state.MembershipsOf(user.Key) {
+		room, _, _ := state.Room(m.Room)
+		isRemovedOwner := onlyRoom == m.Room && m.Status == bus.Removed && m.Role == bus.Owner
+		if room.Status == bus.RoomActive && (losesAllRooms || isRemovedOwner) {
+			lost = append(lost, m.Membership)
+		}
+	}
+	return lost
+}
+
+// lapsedInvitations returns the invitations to room that inviter has made, and that are no longer valid.
+func lapsedInvitations(state access.State, room bus.RoomID, inviter bus.UserKey) (lapsed []bus.OpenInvitation) {
+	for _, invitation := range access.InvitationsTo(state, room) {
+		_, invalidReason := state.Invitation(invitation.Membership)
+		if invalidReason == "" || invitation.AddedBy != inviter.NKey() {
+			continue
+		}
+
+		invitee, _, _ := state.User(invitation.User)
+		lapsed = append(lapsed, bus.OpenInvitation{
+			Room: room, User: invitation.User, Handle: invitee.Handle, Role: invitation.Role, ExpiresAt: invitation.ExpiresAt,
+		})
+	}
+	return lapsed
+}
+
+// hasOtherPermanentOwner reports whether somebody other than user is a permanent owner of room.
+func hasOtherPermanentOwner(state access.State, room bus.RoomID, user bus.UserKey) bool {
+	owners := access.SelectMembers(state, room, false /* includeAbsent */, "" /* no user */, true /* includeOwners */)
+	return slices.ContainsFunc(owners, func(owner bus.MemberInfo) bool {
+		return owner.SignPub != user && owner.IsPermanentOwner()
+	})
 }
 
 // invalidatedGrantTo returns the rooms whose automatic approval of access requests (Room.GrantTo) was set by user k and

@@ -46,14 +46,14 @@ func (s *Store) RenewInvite(ctx context.Context, id string, renewal bus.InviteRe
 		invite.ExpiresAt = *earlier(new(timestampOf(state).Add(cmp.Or(renewal.TTL, bus.DefaultInviteTTL))), invite.Until)
 		return true, nil
 	})
+	if err != nil {
+		return bus.InviteCreated{}, err
+	}
 
 	// A join with the old token may have been accepted at the same moment, and not be stored yet. Flush it out by
 	// writing a marker (barrier) to the stream and waiting to read it back. No such join can then appear after this
 	// call returns.
-	if err == nil {
-		err = s.core.barrier(ctx)
-	}
-	if err != nil {
+	if err := s.core.barrier(ctx); err != nil {
 		return bus.InviteCreated{}, err
 	}
 	return bus.InviteCreated{InviteInfo: info, Token: token.String()}, nil

@@ -161,11 +161,13 @@ func (b *batch) commitInvite(
 	err = b.commit(ctx, func() (plannedWrite, error) {
 		state := b.State()
 		key := access.InviteKey(id)
-		invite, revision, _ := access.InviteByID(state, id)
-		err := state.Unreadable(key) // don't overwrite a stored record that can't be decoded
-		if err == nil {
-			changed, err = edit(state, &invite)
+		if err := state.Unreadable(key); err != nil { // don't overwrite a stored record that can't be decoded
+			return plannedWrite{}, err
 		}
+
+		invite, revision, _ := access.InviteByID(state, id)
+		var err error
+		changed, err = edit(state, &invite)
 		return plannedWrite{key, invite, writeCondition{revision: revision}}, err
 	})
 	return changed, err
@@ -211,12 +213,13 @@ func (s *Store) withdrawReusableInvite(ctx context.Context, id string) (info bus
 		invite.Status = bus.InviteWithdrawn
 		return changed, nil
 	})
+	if err != nil {
+		return info, already, err
+	}
 
 	// A join may still be in flight. The barrier keeps it from being stored after this call returns: see commitInvite.
-	if err == nil {
-		err = s.core.barrier(ctx)
-		info.Uses = access.InviteUses(s.State(), id)
-	}
+	err = s.core.barrier(ctx)
+	info.Uses = access.InviteUses(s.State(), id)
 	return info, already, err
 }
 
@@ -249,15 +252,16 @@ func (s *Store) RevokeInviteUsers(ctx context.Context, id string) (res Result, r
 	}
 
 	// Write the revocations. They are confirmed together below.
-	if revoked, err = writes.revokeEnrolledUsers(ctx, id); bus.CodeOf(err) == bus.Unavailable || errors.As(err, new(*Unproven)) {
-		unfinished := bus.E(bus.Unavailable,
-			"invite %s is withdrawn, but some of its users aren't revoked yet. The nodes will keep trying: %v",
-			id, err)
-		err = unfinished.WithHint("run the command again to confirm that they are all revoked")
+	revoked, err = writes.revokeEnrolledUsers(ctx, id)
+	if _, isUnproven := errors.AsType[*Unproven](err); isUnproven || bus.CodeOf(err) == bus.Unavailable {
+		return res, revoked, bus.E(bus.Unavailable,
+			"invite %s is withdrawn, but some of its users aren't revoked yet. The nodes will keep trying: %v", id, err).
+			WithHint("run the command again to confirm that they are all revoked")
 	}
 	if err != nil {
 		return res, revoked, err
 	}
+
 	// Mark the revocations as finished. A service acknowledges this record after all earlier ones, so it also confirms
 	// the revocations of an interrupted call.
 	_, err = writes.commitInvite(ctx, id, func(_ access.State, invite *access.ReusableInvite) (bool, error) {
@@ -351,7 +355,8 @@ func describeWithdrawal(state access.State, id string, already bool) string {
 	}
 
 	what := fmt.Sprintf("invite %s with %s", id, countOf(access.InviteUses(state, id)-len(admins), "user"))
-	if slices.Sort(admins); len(admins) > 0 {
+	if len(admins) > 0 {
+		slices.Sort(admins)
 		what += "; not revoked, because they are admins now: " + strings.Join(admins, ", ")
 	}
 	if already {

@@ -1,7 +1,6 @@
 package change
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -74,7 +73,10 @@ func (s *Store) MayOwnRoom(owner bus.UserKey) error {
 // checkRoomOwner returns an error if owner can't be added to another room, or if the caller's share of the users bucket
 // is full.
 func (a *Attempt) checkRoomOwner(state access.State, owner bus.UserKey) error {
-	if err := cmp.Or(requireUserCanJoinRooms(state, owner), checkRoomLimit(state, owner)); err != nil {
+	if err := requireUserCanJoinRooms(state, owner); err != nil {
+		return err
+	}
+	if err := checkRoomLimit(state, owner); err != nil {
 		return err
 	}
 	return a.chargeQuota(a.caller.Key, stream.Users, false /* exempt */, 0 /* records */, 0 /* size */)
@@ -91,7 +93,10 @@ func (s *Store) PatchRoom(ctx context.Context, id bus.RoomID, patch bus.RoomPatc
 		}
 
 		newRoom, err := applyRoomPatch(state, oldRoom, patch)
-		if err = cmp.Or(err, checkRevision(patch.Revision, rev, string(id))); err != nil {
+		if err != nil {
+			return Result{}, err
+		}
+		if err := checkRevision(patch.Revision, rev, string(id)); err != nil {
 			return Result{}, err
 		}
 		if patch.GrantTo != nil && newRoom.Status == bus.RoomActive { // GrantTo names a room whose members' access requests are approved automatically
@@ -165,22 +170,13 @@ func (s *Store) HideMessage(ctx context.Context, id bus.RoomID, seq, oldestSeq u
 			return Result{}, NotDurableError(id)
 		}
 
-		// Ordinary members may fill only half of the set of deleted messages. Otherwise one member could use it up, and
-		// nobody could delete a leaked password. Owners, admins and operators (who have no key) may use all of it.
-		maxBytes := bus.MaxDeletedSetBytes
-		callerUser, _, _ := state.User(a.caller.Key)
-		callerMembership, _, _ := state.Membership(id, a.caller.Key)
-		if a.caller.Key != (bus.UserKey{}) && callerUser.Role != bus.Admin && callerMembership.Role != bus.Owner {
-			maxBytes /= 2
-		}
-
-		wasDeleted := room.Hidden.Has(seq)
-		var err error
-
 		// Drop the entries before oldestSeq (From), and add seq (With).
-		if room.Hidden, err = room.Hidden.From(oldestSeq).With(seq, maxBytes); err != nil {
+		wasDeleted := room.Hidden.Has(seq)
+		hidden, err := room.Hidden.From(oldestSeq).With(seq, maxHiddenBytes(state, id, a.caller.Key))
+		if err != nil {
 			return Result{}, err
 		}
+		room.Hidden = hidden
 
 		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), room, writeCondition{revision: rev})
 		res.Already = wasDeleted
@@ -190,6 +186,18 @@ func (s *Store) HideMessage(ctx context.Context, id bus.RoomID, seq, oldestSeq u
 		}
 		return res, retryOnConflict(err)
 	})
+}
+
+// maxHiddenBytes returns the size up to which caller may fill the set of deleted messages of room id. Ordinary members
+// may fill only half of it. Otherwise one member could use it up, and nobody could delete a leaked password.
+func maxHiddenBytes(state access.State, id bus.RoomID, caller bus.UserKey) int {
+	user, _, _ := state.User(caller)
+	membership, _, _ := state.Membership(id, caller)
+	isOperator := caller == bus.UserKey{}
+	if isOperator || user.Role == bus.Admin || membership.Role == bus.Owner {
+		return bus.MaxDeletedSetBytes
+	}
+	return bus.MaxDeletedSetBytes / 2
 }
 
 // MarkUnerased records that the given nodes may still have the deleted message seq of room id on disk. It returns those

@@ -195,35 +195,39 @@ func (a *Attempt) copyMemberships(
 	if u, _, _ := a.State().User(newKey); u.IsReclaimed() { // a rebuilt host gets only the rooms of its invite
 		return 0, nil
 	}
-	// newKeyWins reports whether the new key's membership of a room must be left as it is, given the revisions of the
-	// two keys' records for that room. It depends on how far the rotation has got:
-	//
-	//   - The old key isn't revoked yet (no RotatedTo): always copy.
-	//   - It is revoked: either membership can have been changed since the last copy, so the newer one wins.
-	//   - The rotation has finished (no Becomes), perhaps in a concurrent call: never copy, because its last step
-	//     removes the old key's memberships.
-	newKeyWins := func(state access.State, oldRev, newRev uint64) bool {
-		oldUser, _, _ := state.User(oldKey)
-		newUser, _, _ := state.User(newKey)
-		return oldUser.RotatedTo != nil && (newUser.Becomes == "" || newRev > oldRev)
-	}
-	isLive := func(m bus.Membership) bool { return m.Status == bus.Present || m.Status == bus.Invited }
 
-	// First, remove the new key from the rooms that the old key has lost since an earlier copy.
+	ended, err := a.endLostMemberships(ctx, oldKey, newKey)
+	if err != nil {
+		return ended, err
+	}
+	copied, err := a.copyLiveMemberships(ctx, oldKey, newKey, admissions)
+	return ended + copied, err
+}
+
+// endLostMemberships removes newKey from the rooms that oldKey, which it replaces, has lost since their memberships
+// were last copied. It returns the number of records that it wrote.
+func (a *Attempt) endLostMemberships(ctx context.Context, oldKey, newKey bus.UserKey) (written int, err error) {
 	for _, m := range a.State().MembershipsOf(newKey) {
 		state, cond := a.beginMembershipWrite(ctx, m.Room, newKey)
 		onNewKey, newRev, _ := state.Membership(m.Room, newKey)
 		onOldKey, oldRev, _ := state.Membership(m.Room, oldKey)
-		if !isLive(onNewKey) || isLive(onOldKey) || newKeyWins(state, oldRev, newRev) {
+		if !isPresentOrInvited(onNewKey) || isPresentOrInvited(onOldKey) || newKeyWins(state, oldKey, newKey, oldRev, newRev) {
 			continue
 		}
+
 		if err := a.endMembership(ctx, state, m.Room, newKey, cond); err != nil {
 			return written, err
 		}
 		written++
 	}
+	return written, nil
+}
 
-	// Second, copy the old key's memberships and invitations.
+// copyLiveMemberships copies the memberships and invitations of oldKey to newKey, each with its room's entry in
+// admissions. It returns the number of records that it wrote.
+func (a *Attempt) copyLiveMemberships(
+	ctx context.Context, oldKey, newKey bus.UserKey, admissions map[bus.RoomID][]byte,
+) (written int, err error) {
 	for _, m := range a.State().MembershipsOf(oldKey) {
 		// A temporary role that was approved automatically (Through names the room that qualified the user) must be
 		// requested again. So copy only what would be left after its expiry.
@@ -231,19 +235,21 @@ func (a *Attempt) copyMemberships(
 			m.Membership = m.At(*m.ExpiresAt)
 		}
 		room, _, _ := a.State().Room(m.Room)
-		if !isLive(m.Membership) || room.Purged { // an archived room stays readable for its last members, unless it was purged
+		if !isPresentOrInvited(m.Membership) || room.Purged { // an archived room stays readable for its last members, unless it was purged
 			continue
 		}
 
 		state, cond := a.beginMembershipWrite(ctx, m.Room, newKey)
-		onNewKey, newRev, ok := state.Membership(m.Room, newKey)
+		onNewKey, newRev, exists := state.Membership(m.Room, newKey)
 		copied := movedMembership(m.Membership, newKey, admissions[m.Room])
-		if copied.Admission == nil && isLive(onNewKey) { // keep a stored admission, because a rotation that is resumed in the background has none to pass
+
+		// Keep a stored admission, because a rotation that is resumed in the background has none to pass.
+		if copied.Admission == nil && isPresentOrInvited(onNewKey) {
 			copied.Admission = onNewKey.Admission
 		}
 
-		// Skip the write if the new key's record wins, or is already the same.
-		if newKeyWins(state, m.Revision, newRev) || (ok && reflect.DeepEqual(onNewKey, copied)) {
+		isAlreadyCopied := exists && reflect.DeepEqual(onNewKey, copied)
+		if isAlreadyCopied || newKeyWins(state, oldKey, newKey, m.Revision, newRev) {
 			continue
 		}
 
@@ -253,8 +259,24 @@ func (a *Attempt) copyMemberships(
 		}
 		written++
 	}
-
 	return written, nil
+}
+
+// newKeyWins reports whether a key rotation must leave newKey's membership of a room as it is, given the revisions of
+// the two keys' records for that room. It depends on how far the rotation has got:
+//
+//   - The old key isn't revoked yet (no RotatedTo): always copy.
+//   - It is revoked: either membership can have been changed since the last copy, so the newer one wins.
+//   - The rotation has finished (no Becomes), perhaps in a concurrent call: never copy, because its last step
+//     removes the old key's memberships.
+func newKeyWins(state access.State, oldKey, newKey bus.UserKey, oldRev, newRev uint64) bool {
+	oldUser, _, _ := state.User(oldKey)
+	newUser, _, _ := state.User(newKey)
+	return oldUser.RotatedTo != nil && (newUser.Becomes == "" || newRev > oldRev)
+}
+
+func isPresentOrInvited(m bus.Membership) bool {
+	return m.Status == bus.Present || m.Status == bus.Invited
 }
 
 // revokeOldKey revokes oldKey, and records newKey as its successor (step 3 of RotateUser). initialState is the state at

@@ -51,70 +51,102 @@ func SignIn(ctx context.Context, s *Store, token access.Token, key bus.UserKey, 
 
 	// Admit decides the sign-in without writing anything. If it calls for a key replacement, make that and ask again.
 	admission, err := access.Admit(s.core.State(), token, key, replace)
+	if err != nil {
+		return Result{}, err
+	}
 	replacedKey := admission.Replaces
-	if err == nil && admission.Replaces != (bus.UserKey{}) {
-		if _, err := s.RotateUser(ctx, admission.Replaces, key); err != nil {
+	if replacedKey != (bus.UserKey{}) {
+		if _, err := s.RotateUser(ctx, replacedKey, key); err != nil {
 			return Result{}, err
 		}
 		admission, err = access.Admit(s.core.State(), token, key, false /* replace */)
-	}
-	if err != nil {
-		return Result{}, err
+		if err != nil {
+			return Result{}, err
+		}
 	}
 
 	if admission.New {
 		return writer.registerUser(ctx, token, key, cmp.Or(handle, bus.HandleFrom(token.Name)))
 	}
 
-	// Step 1. Skip it if the token has no groups claim. Whether that means "no groups" or a broken provider depends on
-	// how many other users have just had the same. That count is reliable only in step 2, whose compare-and-set covers
-	// all user records.
+	// Remove rooms in advance only if the token has a groups claim. Whether its absence means "no groups" or a broken
+	// provider depends on how many other users have just had the same. That count is reliable only in the write of the
+	// user record, whose compare-and-set covers all user records.
 	if token.Groups != nil {
 		if err := writer.reconcileRooms(ctx, key, admission.User.Account, true /* reduce */); err != nil {
 			return Result{}, err
 		}
 	}
 
-	// Step 2. The callback runs on the latest state, so it decides once more. It passes two facts out through these
-	// variables.
-	var missingGroupErr error // the user is in no group that gives access; returned only after step 3
-	groupsChanged := false
-	res, err := s.updateUser(ctx, key, "signed_in", func(state access.State, user *bus.User) (bool, error) {
-		decision, err := access.Admit(state, token, key, false /* replace */)
+	stored, err := writer.storeSignIn(ctx, token, key)
+	res := stored.result
+	res.Ended = replacedKey // the key that this sign-in has revoked, if any
+	if err != nil {
+		return res, err
+	}
 
-		// If the key no longer counts as this user's, it has been revoked or replaced meanwhile. checkUserMutable says
-		// which.
-		if err == nil && (decision.New || decision.Replaces != (bus.UserKey{})) {
-			err = checkUserMutable(*user)
+	// The second removal covers a token without a groups claim, and a concurrent sign-in with an older token that has
+	// just added a membership. The barrier waits until such writes are visible here.
+	if stored.groupsChanged {
+		if err := s.core.barrier(ctx); err != nil {
+			return res, err
 		}
+	}
+	if err := writer.removeUngrantedRooms(ctx, key); err != nil {
+		return res, err
+	}
+
+	if stored.missingGroupErr != nil {
+		return res, stored.missingGroupErr
+	}
+	return res, writer.addGrantedRooms(ctx, key)
+}
+
+// storedSignIn is the outcome of writing a sign-in to the user's record.
+type storedSignIn struct {
+	result          Result
+	groupsChanged   bool
+	missingGroupErr error // not nil if the user is in no group that gives access
+}
+
+// storeSignIn updates the record of the existing user key from token. It decides the sign-in once more, on the state on
+// which the write is based.
+func (w ssoWriter) storeSignIn(ctx context.Context, token access.Token, key bus.UserKey) (stored storedSignIn, err error) {
+	stored.result, err = w.store.updateUser(ctx, key, "signed_in", func(state access.State, user *bus.User) (bool, error) {
+		decision, err := access.Admit(state, token, key, false /* replace */)
 		if err != nil {
 			return false, err
 		}
 
-		decision.User = syncGroupGrants(state, decision.User, bus.SSOActor)
-		changed := !reflect.DeepEqual(*user, decision.User)
-		groupsChanged = groupsChanged || user.Account == nil || !slices.Equal(user.Account.Groups, decision.User.Account.Groups)
-		*user = decision.User
-		missingGroupErr = decision.Lacks // Lacks is an error, or nil
+		// If the key no longer counts as this user's, it has been revoked or replaced meanwhile. checkUserMutable says
+		// which.
+		if decision.New || decision.Replaces != (bus.UserKey{}) {
+			if err := checkUserMutable(*user); err != nil {
+				return false, err
+			}
+		}
+
+		updated := syncGroupGrants(state, decision.User, bus.SSOActor)
+		if user.Account == nil || !slices.Equal(user.Account.Groups, updated.Account.Groups) {
+			stored.groupsChanged = true
+		}
+		stored.missingGroupErr = decision.Lacks
+
+		changed := !reflect.DeepEqual(*user, updated)
+		*user = updated
 		return changed, nil
 	})
+	return stored, err
+}
 
-	// Step 3. This covers a token without a groups claim, and a concurrent sign-in with an older token that has just
-	// added a membership. The barrier waits until such writes are visible here.
-	if err == nil && groupsChanged {
-		err = s.core.barrier(ctx)
-	}
-	if err == nil {
-		err = writer.reconcileRooms(ctx, key, nil /* use the stored groups */, true /* reduce */)
-	}
+// removeUngrantedRooms takes from user k the permissions in rooms that their stored groups no longer grant.
+func (w ssoWriter) removeUngrantedRooms(ctx context.Context, k bus.UserKey) error {
+	return w.reconcileRooms(ctx, k, nil /* stored identity */, true /* reduce */)
+}
 
-	res.Ended = replacedKey // the key that this sign-in has revoked, if any
-	if err = cmp.Or(err, missingGroupErr); err != nil {
-		return res, err
-	}
-
-	// Step 4.
-	return res, writer.reconcileRooms(ctx, key, nil /* use the stored groups */, false /* reduce */)
+// addGrantedRooms makes the changes of user k's memberships that their stored groups call for, and that remove nothing.
+func (w ssoWriter) addGrantedRooms(ctx context.Context, k bus.UserKey) error {
+	return w.reconcileRooms(ctx, k, nil /* stored identity */, false /* reduce */)
 }
 
 // registerUser registers the key of a user who signs in for the first time, under the username handle, and adds them to
@@ -129,7 +161,7 @@ func (w ssoWriter) registerUser(ctx context.Context, token access.Token, key bus
 	// This writer is a service, which may choose usernames that a user may not. So apply the stricter rules for users
 	// here.
 	a := w.store.newAttempt()
-	handleErr := cmp.Or(bus.CheckReservedHandle(handle, false /* byOps */), a.checkChosenHandle(ctx, handle, key))
+	handleErr := a.checkNewUserHandle(ctx, handle, key)
 	a.End()
 	if bus.CodeOf(handleErr) == bus.Conflict {
 		takenErr := bus.E(bus.Conflict, "handle %s is taken", handle).
@@ -153,7 +185,7 @@ func (w ssoWriter) registerUser(ctx context.Context, token access.Token, key bus
 	}
 
 	res.What = fmt.Sprintf("registered %s as %s, %s", key, handle, bus.Member)
-	return res, w.reconcileRooms(ctx, key, nil /* stored identity */, false /* reduce */)
+	return res, w.addGrantedRooms(ctx, key)
 }
 
 // reconcileRooms brings user k's memberships in line with their single sign-on groups. If reduce is true, it makes only
@@ -400,7 +432,7 @@ func (w ssoWriter) reconcileUsers(ctx context.Context) error {
 // longer grant, updates their expiry and application account grants, and then adds new rooms.
 func (w ssoWriter) reconcileUser(ctx context.Context, u bus.User) error {
 	// A revoked user loses rooms and grants too, because an admin can give them a new key.
-	if err := w.reconcileRooms(ctx, u.Key, nil /* stored identity */, true /* reduce */); err != nil {
+	if err := w.removeUngrantedRooms(ctx, u.Key); err != nil {
 		return err
 	}
 
@@ -426,5 +458,5 @@ func (w ssoWriter) reconcileUser(ctx context.Context, u bus.User) error {
 	if u.Status == bus.Revoked {
 		return nil
 	}
-	return w.reconcileRooms(ctx, u.Key, nil /* stored identity */, false /* reduce */)
+	return w.addGrantedRooms(ctx, u.Key)
 }

@@ -345,7 +345,8 @@ func (c *storeCore) lockKey(ctx context.Context, key string) (func(), error) {
 	dropRef := func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if lock.refCount--; lock.refCount == 0 {
+		lock.refCount--
+		if lock.refCount == 0 {
 			delete(c.keyLocks, key)
 		}
 	}

@@ -35,18 +35,16 @@ func Keys(ctx context.Context, s *Store, bucket, filter string) ([]string, error
 	defer cancel()
 	name := stream.Name(bucket)
 
-	// Look up the bucket's stream, to check that it keeps one revision. An error is handled below.
 	bucketStream, err := s.core.js.Stream(ctx, name)
-	if err == nil && bucketStream.CachedInfo().Config.MaxMsgsPerSubject != 1 {
+	if err != nil {
+		return nil, bus.E(bus.Unavailable, "the keys of bucket %s cannot be listed: %w", bucket, err)
+	}
+	if bucketStream.CachedInfo().Config.MaxMsgsPerSubject != 1 {
 		return nil, nil
 	}
 
-	// List the subjects, unless the lookup has failed.
-	var keys []string
-	if err == nil {
-		keys, err = stream.Subjects(ctx, s.core.conn, name, stream.Subject(bucket, filter))
-	}
-	if err != nil { // from either call
+	keys, err := stream.Subjects(ctx, s.core.conn, name, stream.Subject(bucket, filter))
+	if err != nil {
 		return nil, bus.E(bus.Unavailable, "the keys of bucket %s cannot be listed: %w", bucket, err)
 	}
 

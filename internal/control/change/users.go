@@ -2,7 +2,6 @@ package change
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -125,10 +124,10 @@ func (s *Store) register(
 		}
 
 		user, err := buildRecord(a)
-		if err == nil {
-			err = mayChangeUser(state, a.caller, bus.User{}, user)
-		}
 		if err != nil {
+			return Result{}, err
+		}
+		if err := mayChangeUser(state, a.caller, bus.User{}, user); err != nil {
 			return Result{}, err
 		}
 
@@ -248,34 +247,18 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, patch bus.UserPa
 		if !ok {
 			return Result{}, state.UserNotFoundError(key)
 		}
-		if err := cmp.Or(checkRevision(patch.Revision, rev, string(oldUser.Handle)), checkUserMutable(oldUser)); err != nil {
+		if err := checkRevision(patch.Revision, rev, string(oldUser.Handle)); err != nil {
 			return Result{}, err
 		}
-		if err := checkRoleNotOverriddenByGroup(state, oldUser, patch); err != nil {
-			return Result{}, err
-		}
-
-		// Build the new record. The grants from single sign-on groups depend on the username and on the link to the
-		// identity provider, which NoAccount removes, so recompute them if either changes.
-		newUser := applyUserPatch(oldUser, patch, state)
-		if patch.NoAccount || newUser.Handle != oldUser.Handle {
-			newUser = syncGroupGrants(state, newUser, a.caller.Name)
-		}
-
-		// Mark the tokens and workload logins that this change stops, so that a later change can't revive them.
-		newUser = markEndedLogins(oldUser, newUser, state.Now)
-
-		if err := checkDisabledKey(oldUser, newUser); err != nil {
+		newUser, err := patchedUser(state, a.caller, oldUser, patch)
+		if err != nil {
 			return Result{}, err
 		}
 
-		// Reserve a new username before writing the record. The reservation alone grants nothing.
-		if newUser.Handle != oldUser.Handle {
-			err := cmp.Or(checkRename(state, oldUser, newUser),
-				checkHandleAvailable(state, a.caller, &handleClaim{handle: newUser.Handle, key: key}))
-			if err == nil && *reserved == (reservedHandle{}) { // an earlier attempt may have reserved the name
-				*reserved, err = a.reserveHandle(ctx, newUser.Handle, key, false /* invited */)
-			}
+		// Reserve a new username before writing the record, unless an earlier attempt has. The reservation alone grants
+		// nothing.
+		if newUser.Handle != oldUser.Handle && *reserved == (reservedHandle{}) {
+			*reserved, err = a.reserveHandle(ctx, newUser.Handle, key, false /* invited */)
 			if err != nil {
 				return Result{}, err
 			}
@@ -289,13 +272,8 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, patch bus.UserPa
 		res, writeErr := a.writeAndConfirm(ctx, key.Hex(), newUser, cond)
 		res.OldUser, res.NewUser = oldUser, newUser
 
-		// Already reports that no setting has changed.
 		unlinksSSO := patch.NoAccount && oldUser.Account != nil
-		res.Already = newUser.Handle == oldUser.Handle && newUser.Role == oldUser.Role && sameTime(newUser.ExpiresAt, oldUser.ExpiresAt) &&
-			newUser.Budget == oldUser.Budget && newUser.Machine == oldUser.Machine && !unlinksSSO && // Budget is the quota multiplier
-			newUser.DefaultAccount == oldUser.DefaultAccount &&
-			newUser.KeyDisabled == oldUser.KeyDisabled
-
+		res.Already = hasSameUserSettings(oldUser, newUser) && !unlinksSSO
 		res.What = describeUserPatch(state, newUser, patch)
 		if res.Already {
 			res.What = fmt.Sprintf("already_so: %s already has these settings", newUser.Handle)
@@ -308,6 +286,52 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, patch bus.UserPa
 		}
 		return a.disconnectIfDenied(ctx, res, retryOnConflict(writeErr), oldUser, newUser)
 	})
+}
+
+// patchedUser returns the record that results from applying patch to oldUser, or an error if that user can't have these
+// settings. It doesn't check whether caller may grant what the new record gives.
+func patchedUser(state access.State, caller Caller, oldUser bus.User, patch bus.UserPatch) (bus.User, error) {
+	if err := checkUserMutable(oldUser); err != nil {
+		return bus.User{}, err
+	}
+	if err := checkRoleNotOverriddenByGroup(state, oldUser, patch); err != nil {
+		return bus.User{}, err
+	}
+
+	// The grants from single sign-on groups depend on the username and on the link to the identity provider, which
+	// NoAccount removes, so recompute them if either changes.
+	newUser := applyUserPatch(oldUser, patch, state)
+	isRenamed := newUser.Handle != oldUser.Handle
+	if patch.NoAccount || isRenamed {
+		newUser = syncGroupGrants(state, newUser, caller.Name)
+	}
+
+	// Mark the tokens and workload logins that this change stops, so that a later change can't revive them.
+	newUser = markEndedLogins(oldUser, newUser, state.Now)
+
+	if err := checkDisabledKey(oldUser, newUser); err != nil {
+		return bus.User{}, err
+	}
+	if isRenamed {
+		if err := checkRename(state, oldUser, newUser); err != nil {
+			return bus.User{}, err
+		}
+		if err := checkHandleAvailable(state, caller, &handleClaim{handle: newUser.Handle, key: oldUser.Key}); err != nil {
+			return bus.User{}, err
+		}
+	}
+	return newUser, nil
+}
+
+// hasSameUserSettings reports whether a and b agree in the settings to which a bus.UserPatch can give a value.
+func hasSameUserSettings(a, b bus.User) bool {
+	return a.Handle == b.Handle &&
+		a.Role == b.Role &&
+		sameTime(a.ExpiresAt, b.ExpiresAt) &&
+		a.Budget == b.Budget && // the quota multiplier
+		a.Machine == b.Machine &&
+		a.DefaultAccount == b.DefaultAccount &&
+		a.KeyDisabled == b.KeyDisabled
 }
 
 // describeUserPatch returns the summary (Result.What) of a patch whose result is user, as in "updated user bob: member,
@@ -473,7 +497,10 @@ func (a *Attempt) disconnectIfDenied(ctx context.Context, res Result, err error,
 // checkUserChange returns an error if changing oldUser to newUser would remove the last permanent admin, or grant more than
 // the caller has. If the user becomes an active admin again, it also withdraws their earlier invites: see withdrawInvitesOf.
 func (a *Attempt) checkUserChange(ctx context.Context, state access.State, oldUser, newUser bus.User) error {
-	if err := cmp.Or(checkLastAdmin(state, oldUser, newUser), mayChangeUser(state, a.caller, oldUser, newUser)); err != nil {
+	if err := checkLastAdmin(state, oldUser, newUser); err != nil {
+		return err
+	}
+	if err := mayChangeUser(state, a.caller, oldUser, newUser); err != nil {
 		return err
 	}
 

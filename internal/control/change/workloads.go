@@ -16,8 +16,10 @@ import (
 // platform's token. If the login exists with another rule, the rule is changed only if replace is true, and the
 // connections that the old rule has admitted are closed.
 func (s *Store) SetWorkloadLogin(ctx context.Context, userKey bus.UserKey, name string, rule bus.WorkloadRule, replace bool) (Result, error) {
-	_, err := bus.ParseWorkloadName(name)
-	if err = cmp.Or(err, rule.Validate()); err != nil {
+	if _, err := bus.ParseWorkloadName(name); err != nil {
+		return Result{}, err
+	}
+	if err := rule.Validate(); err != nil {
 		return Result{}, err
 	}
 
@@ -144,8 +146,12 @@ func checkNewWorkloadLogin(state access.State, creator string, user bus.User, ru
 			WithHint("unibusctl account grant %s %s %s", rule.Account, user.Handle, suggestedGrantFlags(state, user, rule.Account))
 	}
 
+	if err := rule.CheckFor(issuer.URL); err != nil {
+		return err
+	}
+
 	// The login doesn't expire, so the creator must be able to grant access for as long as the user has it.
-	return cmp.Or(rule.CheckFor(issuer.URL), access.MayDelegate(state, creator, access.Delegation{To: user}))
+	return access.MayDelegate(state, creator, access.Delegation{To: user})
 }
 
 // RevokeWorkloadLogin revokes a workload login of the machine user k, and closes the connections that it has admitted.
