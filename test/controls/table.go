@@ -460,7 +460,7 @@ var core = []Control{
 	// Limits
 	{
 		"audit-folds", "a member pushes old entries out of the audit by repeating requests",
-		[]Edit{before("internal/control/audit/fold.go", "key := repeatKey{", "return false")},
+		[]Edit{before("internal/control/audit/fold.go", "key, limitRepeats := repeatKeyOf(e)", "return false")},
 		[]Test{{Dir: "internal/control/audit", Name: "TestRepeatedEntriesAreFolded"}},
 	},
 	{
@@ -822,7 +822,7 @@ var core = []Control{
 	},
 	{
 		"tombstones", "a restore gives a revoked user access again",
-		[]Edit{before("internal/control/rescue/restore.go", "case liveErr != nil:\n\t\t\tp.skip(PartUsers, savedRecord.Key,", "case true:\np.writes[PartUsers][savedRecord.Key] = savedRecord")},
+		[]Edit{before("internal/control/rescue/restore.go", "case liveErr != nil:\n\t\tp.skip(PartUsers, savedRecord.Key,", "case true:\np.writes[PartUsers][savedRecord.Key] = savedRecord")},
 		[]Test{{Dir: "internal/control/rescue", Name: "TestRestoreTombstonesWin"}},
 	},
 	{

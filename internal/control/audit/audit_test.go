@@ -623,7 +623,7 @@ func TestRepeatedEntriesAreFolded(t *testing.T) {
 	}
 	now = now.Add(repeatWindow)
 	a.mu.Lock()
-	a.sweepCountersLocked(now, false)
+	a.sweepCountersLocked(now)
 	a.mu.Unlock()
 	summaries := map[string]int{}
 	for _, i := range a.queue[2*maxFullRepeats+2:] {

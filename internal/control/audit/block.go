@@ -2,6 +2,7 @@ package audit
 
 import (
 	"bytes"
+	"crypto/ed25519"
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/hex"
@@ -126,10 +127,12 @@ func decodeBlock(data []byte) (b block[bus.AuditEntry], sig []byte, err error) {
 		}
 	}
 
-	if isSigned {
-		if sig, err = base64.RawURLEncoding.Strict().DecodeString(string(sigLine)); err != nil || len(sig) != 64 /* ed25519 */ {
-			return b, nil, errors.New("the signature is malformed")
-		}
+	if !isSigned {
+		return b, nil, nil
+	}
+	sig, err = base64.RawURLEncoding.Strict().DecodeString(string(sigLine))
+	if err != nil || len(sig) != ed25519.SignatureSize {
+		return b, nil, errors.New("the signature is malformed")
 	}
 	return b, sig, nil
 }

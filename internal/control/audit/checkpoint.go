@@ -85,20 +85,53 @@ func (w *Writer) refreshHeads(ctx context.Context) (heads map[string]blockRef, i
 		return nil, false, fmt.Errorf("stream %s: %w", w.stream.stream, err)
 	}
 
-	// Read the last message of each chain. Along the way, note in signedInStream the number of each chain's newest
-	// block that this Writer's key has signed.
-	signedUpTo := map[string]uint64{}
+	heads, signedUpTo, err := w.readHeads(requestCtx, slices.Sorted(maps.Keys(info.State.Subjects)))
+	if err != nil {
+		return nil, false, err
+	}
+
+	// In a rewritten stream, sign the old heads rather than what is there now. Verifiers then see that the stream
+	// contradicts the checkpoint, instead of a signature that approves the tampering.
+	for name, previous := range vanishedHeads(w.previousHeads, heads, info.State.FirstSeq) {
+		w.log.Error("somebody rewrote the audit: a block is missing", "instance", name, "n", previous.N, "seq", previous.Seq)
+		heads[name] = previous
+		isDue = true
+	}
+	w.previousHeads = maps.Clone(heads)
+
+	// Merge the signatures that were found into the Writer's running record. A checkpoint is due if any head is newer
+	// than that.
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for name, ref := range heads {
+		w.covered[name] = max(w.covered[name], signedUpTo[name])
+		isDue = isDue || ref.N > w.covered[name]
+	}
+
+	// Enable the shortcut at the top until the stream changes.
+	if !isDue {
+		w.idleExtent = extent
+		w.idleLastTime = cachedInfo.State.LastTime
+	}
+	return heads, isDue, nil
+}
+
+// readHeads reads the newest block (head) of the chain on each of subjects, for as many chains as fit into a
+// checkpoint. signedUpTo has the number of each chain's newest block that those heads show to be signed with this
+// Writer's key. Both maps are keyed by instance name.
+func (w *Writer) readHeads(ctx context.Context, subjects []string) (heads map[string]blockRef, signedUpTo map[string]uint64, err error) {
 	heads = map[string]blockRef{}
+	signedUpTo = map[string]uint64{}
 	checkpointSize := 1 << 10 // reserve space for the checkpoint's other fields
-	for _, subject := range slices.Sorted(maps.Keys(info.State.Subjects)) {
+	for _, subject := range subjects {
 		name := strings.TrimPrefix(subject, w.stream.prefix)
 		if !instancePattern.MatchString(name) {
 			continue
 		}
 
-		m, err := w.lastMessage(requestCtx, subject)
+		m, err := w.lastMessage(ctx, subject)
 		if err != nil {
-			return nil, false, err
+			return nil, nil, err
 		}
 		if m == nil {
 			continue
@@ -124,39 +157,22 @@ func (w *Writer) refreshHeads(ctx context.Context) (heads map[string]blockRef, i
 			}
 		}
 	}
+	return heads, signedUpTo, nil
+}
 
-	// Detect a rewritten stream: a head from the previous call is gone or has changed, although the size limit hasn't
-	// removed it. (N is a block's number in its chain, and Seq is its stream sequence.)
-	for name, previous := range w.previousHeads {
-		head, exists := heads[name]
-		removed := !exists || head.N < previous.N
-		replaced := head.N == previous.N && head.Hash != previous.Hash
-		if previous.Seq >= info.State.FirstSeq && (removed || replaced) {
-			w.log.Error("somebody rewrote the audit: a block is missing", "instance", name, "n", previous.N, "seq", previous.Seq)
-
-			// Sign the old head rather than what is there now. Verifiers then see that the stream contradicts the
-			// checkpoint, instead of a signature that approves the tampering.
-			heads[name] = previous
-			isDue = true
+// vanishedHeads returns the heads in previous that are gone or have changed in current, although the size limit hasn't
+// removed them: the stream begins at firstSeq. (N is a block's number in its chain, and Seq is its stream sequence.)
+func vanishedHeads(previous, current map[string]blockRef, firstSeq uint64) map[string]blockRef {
+	vanished := map[string]blockRef{}
+	for name, old := range previous {
+		head, exists := current[name]
+		isRemoved := !exists || head.N < old.N
+		isReplaced := head.N == old.N && head.Hash != old.Hash
+		if old.Seq >= firstSeq && (isRemoved || isReplaced) {
+			vanished[name] = old
 		}
 	}
-	w.previousHeads = maps.Clone(heads)
-
-	// Merge the signatures that were found into the Writer's running record. A checkpoint is due if any head is newer
-	// than that.
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for name, ref := range heads {
-		w.covered[name] = max(w.covered[name], signedUpTo[name])
-		isDue = isDue || ref.N > w.covered[name]
-	}
-
-	// Enable the shortcut at the top until the stream changes.
-	if !isDue {
-		w.idleExtent = extent
-		w.idleLastTime = cachedInfo.State.LastTime
-	}
-	return heads, isDue, nil
+	return vanished
 }
 
 // SeedSigner returns a Signer that uses the nkey seed in file. It reads the file for each signature and then wipes the

@@ -258,11 +258,7 @@ func (f *FileVerifier) Read(name string, file io.Reader) error {
 			continue
 		}
 
-		// Rebuild the stored message. Exporting it again must reproduce the lines exactly.
-		m, err := parseLines(f.pending)
-		if err == nil && !isExportOf(f.pending, m) {
-			err = errLinesModified
-		}
+		m, err := rebuildMessage(f.pending)
 		if err != nil {
 			f.verifier.addFinding(m.Seq, "", 0, "lines %d to %d of %s: somebody changed, added, removed or moved one: %s",
 				f.pendingLineNum, lineNum, name, sanitizeText(err.Error()))
@@ -274,6 +270,18 @@ func (f *FileVerifier) Read(name string, file io.Reader) error {
 		f.pendingLineNum = lineNum + 1
 	}
 	return lines.Err()
+}
+
+// rebuildMessage rebuilds a stored message from its exported lines. Exporting it again must reproduce them exactly.
+func rebuildMessage(lines []byte) (bus.AuditBlock, error) {
+	m, err := parseLines(lines)
+	if err != nil {
+		return m, err
+	}
+	if !isExportOf(lines, m) {
+		return m, errLinesModified
+	}
+	return m, nil
 }
 
 // scanLinesKeepNewline is a bufio.SplitFunc that keeps the trailing newline.

@@ -89,30 +89,7 @@ func (t *tokenBucket) refill(quota entryQuota, now time.Time) {
 // A summary entry reports the count later: after a minute for repeats, or after an hour for the quota. The caller must
 // hold w.mu.
 func (w *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
-	// Step 1: decide whether the repeat limit applies to e, and build the key that equal entries share.
-	key := repeatKey{kind: e.Kind, action: e.Action, actor: e.Actor, user: e.User, room: e.Room, result: e.Result, code: e.Code}
-	limitRepeats := false
-	switch {
-	case e.Code == bus.Unauthenticated:
-		// Anybody can invent a name, so all unauthenticated callers count as one.
-		key.actor = ""
-		key.user = ""
-		limitRepeats = true
-	case e.Kind == bus.AuditAttempt:
-		key.detail = e.Detail
-		key.stream = e.Stream // Detail may have only the beginning of a long name
-		limitRepeats = true
-	case e.Kind == bus.AuditOutcome:
-		limitRepeats = !mayHaveTakenEffect(e)
-	case e.Kind == bus.AuditConnect && e.Result == "allow": // logins to one account must not hide those to another
-		key.detail = e.Detail
-		limitRepeats = true
-	case e.Kind == bus.AuditConnect, e.Kind == bus.AuditDenial:
-		limitRepeats = true
-	}
-
-	// Step 2: apply the repeat limit. Write the first few repeats, and the first from each of a few client addresses.
-	// Count the rest.
+	key, limitRepeats := repeatKeyOf(e)
 	if limitRepeats {
 		counter := w.counterLocked(key, now)
 		if counter == nil {
@@ -123,23 +100,16 @@ func (w *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 			w.dropLocked(1, now)
 			return true
 		}
-
-		counter.lastEntry = e
-		isNewAddr := len(counter.addrs) < maxRepeatAddrs && !slices.Contains(counter.addrs, e.From)
-		if isNewAddr {
-			counter.addrs = append(counter.addrs, e.From)
-		}
-		if counter.written >= maxFullRepeats && !isNewAddr {
-			counter.suppressed++
+		if isSuppressed := counter.add(e); isSuppressed {
 			return true
 		}
-		counter.written++
 	}
 
-	// Step 3: apply the quota. All of an actor's entries over the quota share one counter.
-	if w.takeQuotaLocked(key.actor, now) {
+	if isWithinQuota := w.takeQuotaLocked(key.actor, now); isWithinQuota {
 		return false
 	}
+
+	// All of an actor's entries over the quota share one counter.
 	overQuota := w.counterLocked(repeatKey{actor: key.actor}, now)
 	if overQuota == nil {
 		return false // there are too many counters, so write the entry
@@ -147,6 +117,45 @@ func (w *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 	overQuota.lastEntry = e
 	overQuota.suppressed++
 	return true
+}
+
+// repeatKeyOf returns the key that e shares with equal entries, and whether the limit on repeats applies to e.
+func repeatKeyOf(e bus.AuditEntry) (key repeatKey, limitRepeats bool) {
+	key = repeatKey{kind: e.Kind, action: e.Action, actor: e.Actor, user: e.User, room: e.Room, result: e.Result, code: e.Code}
+	switch {
+	case e.Code == bus.Unauthenticated:
+		// Anybody can invent a name, so all unauthenticated callers count as one.
+		key.actor = ""
+		key.user = ""
+		return key, true
+	case e.Kind == bus.AuditAttempt:
+		key.detail = e.Detail
+		key.stream = e.Stream // Detail may have only the beginning of a long name
+		return key, true
+	case e.Kind == bus.AuditOutcome:
+		return key, !mayHaveTakenEffect(e)
+	case e.Kind == bus.AuditConnect && e.Result == "allow": // logins to one account must not hide those to another
+		key.detail = e.Detail
+		return key, true
+	}
+	return key, e.Kind == bus.AuditConnect || e.Kind == bus.AuditDenial
+}
+
+// add counts the repeated entry e, and reports whether it must be left out of the log. The first few repeats are
+// written, and so is the first from each of a few client addresses.
+func (c *repeatCounter) add(e bus.AuditEntry) (isSuppressed bool) {
+	c.lastEntry = e
+	isNewAddr := len(c.addrs) < maxRepeatAddrs && !slices.Contains(c.addrs, e.From)
+	if isNewAddr {
+		c.addrs = append(c.addrs, e.From)
+	}
+
+	if c.written >= maxFullRepeats && !isNewAddr {
+		c.suppressed++
+		return true
+	}
+	c.written++
+	return false
 }
 
 // counterLocked returns the current counter of repeated audit entries for key. It flushes an expired counter, and
@@ -163,7 +172,7 @@ func (w *Writer) counterLocked(key repeatKey, now time.Time) *repeatCounter {
 
 	// Try to make space, but at most once a second, because a sweep for each entry would use all CPU time.
 	if len(w.repeatCounters) >= maxCounters && now.Sub(w.lastSweep) >= time.Second {
-		w.sweepCountersLocked(now, false /* flushAll */)
+		w.sweepCountersLocked(now)
 	}
 	if len(w.repeatCounters) >= maxCounters {
 		return nil
@@ -235,20 +244,32 @@ func (w *Writer) flushCounterLocked(key repeatKey, counter *repeatCounter, now t
 	w.queueAsyncLocked(summary, now)
 }
 
-// sweepCountersLocked flushes the counters of repeated audit entries whose window has ended, or every counter if
-// flushAll is true. It also forgets actors whose quota has refilled completely. The caller must hold w.mu.
-func (w *Writer) sweepCountersLocked(now time.Time, flushAll bool) {
+// sweepCountersLocked flushes the counters of repeated audit entries whose window has ended. It also forgets actors
+// whose quota has refilled completely. The caller must hold w.mu.
+func (w *Writer) sweepCountersLocked(now time.Time) {
 	w.lastSweep = now
 	for actor, bucket := range w.quotas {
-		if bucket.refill(w.quota(), now); bucket.tokens == w.quota().size() { // a full bucket is the same as none
+		bucket.refill(w.quota(), now)
+		if bucket.tokens == w.quota().size() { // a full bucket is the same as none
 			delete(w.quotas, actor)
 		}
 	}
 
 	for key, counter := range w.repeatCounters {
-		if flushAll || !now.Before(counter.expires) {
+		if !now.Before(counter.expires) {
 			w.flushCounterLocked(key, counter, now)
 		}
+	}
+}
+
+// flushAllCounters flushes every counter of repeated audit entries, even if its window hasn't ended.
+func (w *Writer) flushAllCounters() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	now := w.cfg.Now()
+	for key, counter := range w.repeatCounters {
+		w.flushCounterLocked(key, counter, now)
 	}
 }
 

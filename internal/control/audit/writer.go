@@ -218,9 +218,13 @@ func (w *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
 		}
 		return nil
 	case <-ctx.Done():
+		return w.stopWaiting(pending, ctx.Err())
 	}
+}
 
-	// ctx is done. Check once more under the lock, in case the entry was stored at the same moment.
+// stopWaiting gives up on the entry of pending because of cause, and withdraws it if that is still possible. The error
+// says whether the entry may yet be stored, and is nil if it was stored at the same moment.
+func (w *Writer) stopWaiting(pending *waiter, cause error) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	select {
@@ -234,9 +238,9 @@ func (w *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
 		// The entry isn't in a block yet, so it can still be withdrawn.
 		w.queuedSync--
 		w.queue = slices.DeleteFunc(w.queue, func(queued queuedEntry) bool { return queued.waiter == pending })
-		return bus.E(bus.Unavailable, "the audit accepts no entries now; nothing was recorded: %w", ctx.Err())
+		return bus.E(bus.Unavailable, "the audit accepts no entries now; nothing was recorded: %w", cause)
 	}
-	return bus.E(bus.Unavailable, "the audit did not confirm the entry; it may or may not have been recorded: %w", ctx.Err())
+	return bus.E(bus.Unavailable, "the audit did not confirm the entry; it may or may not have been recorded: %w", cause)
 }
 
 // RecordAsync queues an audit entry without blocking. The entry is lost if the queue is full or the process dies. The next
@@ -329,12 +333,15 @@ func (w *Writer) Run(ctx context.Context) {
 	}
 	background.Wait()
 
-	// Flush the remaining entries, including the summaries of repeats, and sign them with a final checkpoint.
+	w.finish(ctx)
+}
+
+// finish writes the remaining entries, including the summaries of repeats, and signs them with a final checkpoint. It
+// takes at most stopTimeout, although ctx is canceled, and counts what is left as dropped.
+func (w *Writer) finish(ctx context.Context) {
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 	defer cancel()
-	w.mu.Lock()
-	w.sweepCountersLocked(w.cfg.Now(), true /* flushAll */)
-	w.mu.Unlock()
+	w.flushAllCounters()
 
 	// Write blocks until none is left.
 	for stopCtx.Err() == nil && w.writeBlock(stopCtx) {
@@ -375,7 +382,7 @@ func (w *Writer) sweepAndChooseDelay() time.Duration {
 	}
 
 	if now.Sub(w.lastSweep) >= sweepInterval {
-		w.sweepCountersLocked(now, false /* flushAll */)
+		w.sweepCountersLocked(now)
 	}
 
 	// With nothing to write, sleep until the next sweep.

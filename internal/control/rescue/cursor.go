@@ -124,17 +124,23 @@ type Writes struct{ Records, RoomKeys time.Time }
 // WritesAfter returns the times of the first writes that the state backup described by c does not contain. It takes a few
 // small requests, regardless of cluster size. It ignores barrier (synchronization) writes and deletions of outdated room
 // keys. Errors have the code bus.Unavailable.
-func (c StateCursor) WritesAfter(ctx context.Context, nc *nats.Conn) (w Writes, err error) {
+func (c StateCursor) WritesAfter(ctx context.Context, nc *nats.Conn) (Writes, error) {
+	unavailable := func(err error) error {
+		return bus.E(bus.Unavailable, "look for changes since the last state backup: %w", err).
+			WithHint("unibusctl cluster status")
+	}
+
 	// The users stream has many barriers, whose keys have three or more tokens. To skip them, match only the keys with
 	// one or two tokens, and the membership keys.
-	if w.Records, err = firstWrite(ctx, nc, stream.Users, c.Records, "*", "*.*", "member.>"); err == nil {
-		w.RoomKeys, err = firstWrite(ctx, nc, stream.RoomKeys, c.RoomKeys, ">")
-	}
+	records, err := firstWrite(ctx, nc, stream.Users, c.Records, "*", "*.*", "member.>")
 	if err != nil {
-		return Writes{}, bus.E(bus.Unavailable, "look for changes since the last state backup: %w",
-			err).WithHint("unibusctl cluster status")
+		return Writes{}, unavailable(err)
 	}
-	return w, nil
+	roomKeys, err := firstWrite(ctx, nc, stream.RoomKeys, c.RoomKeys, ">")
+	if err != nil {
+		return Writes{}, unavailable(err)
+	}
+	return Writes{Records: records, RoomKeys: roomKeys}, nil
 }
 
 // firstWrite returns the time of the earliest write to the bucket that follows the given position and matches one of

@@ -172,7 +172,8 @@ func SaveStream(ctx context.Context, nc, system *nats.Conn, name string, each fu
 	}
 
 	err = replica.ReadLeaderless(ctx, nc, name, lastSeqByNode, func(m stream.Message) error {
-		if extent.Messages++; extent.Messages == 1 {
+		extent.Messages++
+		if extent.Messages == 1 {
 			extent.FirstSeq = m.Sequence
 		}
 		extent.LastSeq = m.Sequence
@@ -185,10 +186,10 @@ func SaveStream(ctx context.Context, nc, system *nats.Conn, name string, each fu
 // delete a writable stream, because a revocation could be written after the stream was copied, and would be lost.
 func DeleteStream(ctx context.Context, nc *nats.Conn, name string) error {
 	state, err := StateOf(ctx, nc, name)
-	if err == nil {
-		err = state.Repairable(name)
-	}
 	if err != nil {
+		return err
+	}
+	if err := state.Repairable(name); err != nil {
 		return err
 	}
 	return stream.Delete(ctx, nc, name)
@@ -260,14 +261,7 @@ func RecreateStream(ctx context.Context, nc *nats.Conn, name string, from Copy) 
 	// another.
 	finalConfig.MaxBytes = min(max(finalConfig.MaxBytes, neededBytes), stream.SpaceFor(ctx, js, name))
 
-	// Load the stream through private subjects, which a transform maps to the real ones.
-	loadConfig := finalConfig
-	loadConfig.Subjects = []string{loadPrefix + finalConfig.Subjects[0]}
-	loadConfig.SubjectTransform = &jetstream.SubjectTransformConfig{Source: loadConfig.Subjects[0], Destination: finalConfig.Subjects[0]}
-	// Start with one replica. With several, the Raft log keeps each message under the subject to which it was sent. A
-	// node that replays the log later no longer has the transform, and would store the message under the wrong subject.
-	// A replica that is added afterwards receives the stored subjects.
-	loadConfig.Replicas = 1
+	loadConfig := configForLoading(finalConfig)
 	if _, err := js.CreateStream(ctx, loadConfig); err != nil {
 		return stream.Extent{}, bus.E(bus.Unavailable, "stream %s cannot be created: %w", name,
 			err).WithHint("unibusctl cluster repair %s --from FILE", name)
@@ -305,6 +299,20 @@ func RecreateStream(ctx context.Context, nc *nats.Conn, name string, from Copy) 
 		return extent, err
 	}
 	return extent, verifyStream(ctx, nc, name, extent, digest)
+}
+
+// configForLoading returns the variant of config with which a recreated stream is filled. It has private subjects,
+// which a transform maps to the real ones.
+func configForLoading(config jetstream.StreamConfig) jetstream.StreamConfig {
+	subject := config.Subjects[0]
+	config.Subjects = []string{loadPrefix + subject}
+	config.SubjectTransform = &jetstream.SubjectTransformConfig{Source: loadPrefix + subject, Destination: subject}
+
+	// Start with one replica. With several, the Raft log keeps each message under the subject to which it was sent. A
+	// node that replays the log later no longer has the transform, and would store the message under the wrong subject.
+	// A replica that is added afterwards receives the stored subjects.
+	config.Replicas = 1
+	return config
 }
 
 func isAuditStream(name string) bool { return name == stream.Audit || name == stream.Access }
@@ -477,7 +485,8 @@ func verifyStream(ctx context.Context, nc *nats.Conn, name string, want stream.E
 			return mismatchError(fmt.Errorf("sequence %d is missing", nextSeq))
 		}
 		hashRecord(hash, m.Record("" /* no prefix to strip */))
-		if nextSeq++; nextSeq > want.LastSeq {
+		nextSeq++
+		if nextSeq > want.LastSeq {
 			break
 		}
 	}

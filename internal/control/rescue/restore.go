@@ -360,25 +360,6 @@ func checkNoOtherRecords(snap *Snapshot, live recordSet, revokedKeys map[string]
 // Users are identified by their keys. When a user replaces their key, both keys have a record with the same username.
 // The old record points to the new key with RotatedTo, and the new one points back with Rotates.
 func (p *restorePlan) planUsers(snap *Snapshot, live recordSet, revokedKeys map[string]bool, now time.Time) {
-	// Find out which key owns each username in the cluster. A key that was replaced owns none.
-	ownerByUsername := map[bus.Handle]string{}
-	for key, r := range live[PartUsers] {
-		if u, err := valueOrZero(access.DecodeUser(r)); err == nil && u.RotatedTo == nil {
-			ownerByUsername[u.Handle] = key
-		}
-	}
-
-	// A name without an owner may still be reserved for its previous one. That counts as ownership if the cluster has a
-	// record for that key.
-	for name, r := range live[PartHandles] {
-		if reservation, err := change.DecodeReservation(r); err == nil && reservation.User != "" &&
-			ownerByUsername[bus.Handle(name)] == "" {
-			if _, known := live[PartUsers][reservation.User]; known {
-				ownerByUsername[bus.Handle(name)] = reservation.User
-			}
-		}
-	}
-
 	// In a copy of the backup's records, revoke the users that the operator wants revoked.
 	savedRecords := slices.Clone(snap.Part(PartUsers).Records)
 	for i, r := range savedRecords {
@@ -387,47 +368,78 @@ func (p *restorePlan) planUsers(snap *Snapshot, live recordSet, revokedKeys map[
 		}
 	}
 
-	// Compare each record with the cluster's. Identical ones need nothing. The two callbacks handle the other cases.
-	p.classifyRecords(PartUsers, savedRecords, live, func(savedRecord stream.Record) {
-		// Case 1: the cluster doesn't have this record. Write it, unless its username belongs to someone else.
-		savedUser, savedErr := valueOrZero(access.DecodeUser(savedRecord))
-		isOwnPreviousKey := func(owner string) bool { return savedUser.Rotates != nil && savedUser.Rotates.Hex() == owner }
+	// Compare each record with the cluster's. Identical ones need nothing.
+	ownerByUsername := usernameOwners(live)
+	p.classifyRecords(PartUsers, savedRecords, live,
+		func(saved stream.Record) { p.planMissingUser(saved, ownerByUsername) },
+		func(saved, current stream.Record) { p.planDifferingUser(saved, current, revokedKeys) })
+}
 
-		// A taken name is no conflict if this is a replaced key, which doesn't claim the name, or if the owner is this
-		// user's own previous key.
-		if owner, taken := ownerByUsername[savedUser.Handle]; taken && savedErr == nil &&
-			savedUser.RotatedTo == nil && !isOwnPreviousKey(owner) {
-			p.skippedUsers[savedRecord.Key] = true
-			p.skip(PartUsers, savedRecord.Key, fmt.Sprintf("the handle %s is that of %s here; this key stays unknown, which is denied", savedUser.Handle, owner))
-			return
+// usernameOwners returns the key that owns each username in the cluster. A key that was replaced owns none.
+func usernameOwners(live recordSet) map[bus.Handle]string {
+	owners := map[bus.Handle]string{}
+	for key, r := range live[PartUsers] {
+		if u, err := valueOrZero(access.DecodeUser(r)); err == nil && u.RotatedTo == nil {
+			owners[u.Handle] = key
 		}
-		p.writes[PartUsers][savedRecord.Key] = savedRecord
-	}, func(savedRecord, liveRecord stream.Record) {
-		// Case 2: the cluster has a different version. The cluster's version wins, except that a revocation in the
-		// backup is carried over.
-		savedUser, savedErr := valueOrZero(access.DecodeUser(savedRecord))
-		liveUser, liveErr := valueOrZero(access.DecodeUser(liveRecord))
-		switch {
-		// The first three cases aren't users, but other records that share their bucket: the single sign-on settings,
-		// reusable invites and token issuers.
-		case savedRecord.Key == access.SSOKey:
-			p.skip(PartUsers, savedRecord.Key, "the provider of accounts is set here, and stays as it is")
-		case access.IsInviteKey(savedRecord.Key):
-			p.skip(PartUsers, savedRecord.Key, "the invite is here, and stays as it is")
-		case access.IsIssuerRecord(savedRecord.Key):
-			p.skip(PartUsers, savedRecord.Key, "the issuer is here, and stays as it is")
-		case revokedKeys[savedRecord.Key] && liveErr == nil && liveUser.Status == bus.Revoked:
-			p.parts[PartUsers].Same++ // an earlier run of this restore has revoked the user
-		case liveErr != nil:
-			p.skip(PartUsers, savedRecord.Key, "the record here cannot be read, and denies its key")
-		case liveUser.Status == bus.Revoked:
-			p.skip(PartUsers, savedRecord.Key, fmt.Sprintf("%s is revoked here, which is final", liveUser.Handle))
-		case savedErr == nil && savedUser.Status == bus.Revoked:
-			p.toRevoke = append(p.toRevoke, liveUser.Key)
-		default:
-			p.skip(PartUsers, savedRecord.Key, fmt.Sprintf("%s is here, and stays as it is", liveUser.Handle))
+	}
+
+	// A name without an owner may still be reserved for its previous one. That counts as ownership if the cluster has a
+	// record for that key.
+	for name, r := range live[PartHandles] {
+		reservation, err := change.DecodeReservation(r)
+		if err != nil || reservation.User == "" || owners[bus.Handle(name)] != "" {
+			continue
 		}
-	})
+		if _, known := live[PartUsers][reservation.User]; known {
+			owners[bus.Handle(name)] = reservation.User
+		}
+	}
+	return owners
+}
+
+// planMissingUser plans to write a saved record that the cluster doesn't have, unless its username belongs to someone
+// else there.
+func (p *restorePlan) planMissingUser(savedRecord stream.Record, ownerByUsername map[bus.Handle]string) {
+	savedUser, err := valueOrZero(access.DecodeUser(savedRecord))
+	claimsName := err == nil && savedUser.RotatedTo == nil // a replaced key claims no name
+	owner, isTaken := ownerByUsername[savedUser.Handle]
+	isOwnPreviousKey := savedUser.Rotates != nil && savedUser.Rotates.Hex() == owner
+
+	if claimsName && isTaken && !isOwnPreviousKey {
+		p.skippedUsers[savedRecord.Key] = true
+		p.skip(PartUsers, savedRecord.Key,
+			fmt.Sprintf("the handle %s is that of %s here; this key stays unknown, which is denied", savedUser.Handle, owner))
+		return
+	}
+	p.writes[PartUsers][savedRecord.Key] = savedRecord
+}
+
+// planDifferingUser plans for a saved record of which the cluster has a different version. The cluster's version wins,
+// except that a revocation in the backup is carried over. revokedKeys has the users that the operator wants revoked.
+func (p *restorePlan) planDifferingUser(savedRecord, liveRecord stream.Record, revokedKeys map[string]bool) {
+	savedUser, savedErr := valueOrZero(access.DecodeUser(savedRecord))
+	liveUser, liveErr := valueOrZero(access.DecodeUser(liveRecord))
+	switch {
+	// The first three cases aren't users, but other records that share their bucket: the single sign-on settings,
+	// reusable invites and token issuers.
+	case savedRecord.Key == access.SSOKey:
+		p.skip(PartUsers, savedRecord.Key, "the provider of accounts is set here, and stays as it is")
+	case access.IsInviteKey(savedRecord.Key):
+		p.skip(PartUsers, savedRecord.Key, "the invite is here, and stays as it is")
+	case access.IsIssuerRecord(savedRecord.Key):
+		p.skip(PartUsers, savedRecord.Key, "the issuer is here, and stays as it is")
+	case revokedKeys[savedRecord.Key] && liveErr == nil && liveUser.Status == bus.Revoked:
+		p.parts[PartUsers].Same++ // an earlier run of this restore has revoked the user
+	case liveErr != nil:
+		p.skip(PartUsers, savedRecord.Key, "the record here cannot be read, and denies its key")
+	case liveUser.Status == bus.Revoked:
+		p.skip(PartUsers, savedRecord.Key, fmt.Sprintf("%s is revoked here, which is final", liveUser.Handle))
+	case savedErr == nil && savedUser.Status == bus.Revoked:
+		p.toRevoke = append(p.toRevoke, liveUser.Key)
+	default:
+		p.skip(PartUsers, savedRecord.Key, fmt.Sprintf("%s is here, and stays as it is", liveUser.Handle))
+	}
 }
 
 // classifyRecords sorts the snapshot's records of one part by how they relate to the cluster's records in live. It

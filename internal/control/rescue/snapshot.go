@@ -144,9 +144,11 @@ func snapshotRecords(ctx context.Context, nc *nats.Conn, viewSnapshot lease.Snap
 	// The usernames and the room keys, each as a slice of one part, up to the end of the stream.
 	for i := viewPartCount; i < len(parts); i++ {
 		wg.Go(func() {
-			if parts[i], errs[i] = newEmptyPart(ctx, nc, parts[i].Name); errs[i] == nil {
-				differences[i], errs[i] = fillFromReplicas(ctx, nc, math.MaxUint64, parts[i:i+1])
+			parts[i], errs[i] = newEmptyPart(ctx, nc, parts[i].Name)
+			if errs[i] != nil {
+				return
 			}
+			differences[i], errs[i] = fillFromReplicas(ctx, nc, math.MaxUint64, parts[i:i+1])
 		})
 	}
 	wg.Wait()

@@ -23,7 +23,8 @@ func ExpireGrants(u bus.User, now time.Time) (_ bus.User, expired []bus.AppAccou
 		// An expired grant may have a successor, as when a day of full access is followed by read-only access. At(now)
 		// returns the successor that applies now, or the last grant if all have expired. In the latter case, mark that
 		// grant as ended.
-		if grant = grant.At(now); grant.EndedAt == nil && !grant.IsValidAt(now) {
+		grant = grant.At(now)
+		if grant.EndedAt == nil && !grant.IsValidAt(now) {
 			grant.EndedAt = grant.ExpiresAt
 		}
 
@@ -47,7 +48,8 @@ func (c Change) GrantToHost(host bus.User, inviteAccounts []bus.AccountAccess, p
 		// an admin has narrowed or revoked.
 		if previous, hasPrevious := previousHost.OwnGrant(offered.Account, c.At); hasPrevious {
 			var isComparable bool
-			if g, isComparable = c.inheritGrant(previous, offered.AccountRights); !isComparable {
+			g, isComparable = c.inheritGrant(previous, offered.AccountRights)
+			if !isComparable {
 				// Neither includes the other, as with "orders.>" and "billing.>", so an admin has to decide. Until
 				// then, the old grant stays in the record but gives no access.
 				g.EndedAt = &c.At  // a grant with an end time is inactive
@@ -70,10 +72,10 @@ func (c Change) inheritGrant(grant bus.AccountGrant, offered bus.AccountRights) 
 	// Grants form a chain: Afterwards takes over when a grant expires. Narrow the rest of the chain in the same way.
 	if grant.Afterwards != nil {
 		next, isNextComparable := c.inheritGrant(*grant.Afterwards, offered)
-
-		// Link past next, which drops it from the chain. Put it back if it is comparable.
-		if grant.Afterwards = next.Afterwards; isNextComparable {
+		if isNextComparable {
 			grant.Afterwards = &next
+		} else {
+			grant.Afterwards = next.Afterwards // drops next from the chain
 		}
 	}
 

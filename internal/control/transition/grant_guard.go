@@ -55,28 +55,8 @@ func findUnrequestedGain(old, next bus.User, account bus.AppAccount, now time.Ti
 	// Check each span of time in which next gives access and nothing changes. Every span is checked as it stands, and
 	// again on the assumption that the user has left their single sign-on groups.
 	for _, span := range comparePeriods(old, next, account, now, scope.until, scope.exceptionEnd) {
-		// Collect the permissions and connection limits that are justified in this span.
-		var permitted []bus.AccountRights
-		var connectionLimits []bus.ConnectionLimit
-
-		// First, those that the command asks for. They count until the command's expiry. For a user who has left their
-		// groups, they count only if the command gives access that is independent of the groups.
-		isBeforeRequestExpiry := isLater(scope.until, &span.newPeriod.From)
-		requested := scope.at(span.newPeriod.From)
-		if isBeforeRequestExpiry && len(requested.rights) > 0 && (scope.mayOutlastGroups || !span.assumesGroupsLeft) {
-			permitted = slices.Clone(requested.rights)
-			connectionLimits = append(connectionLimits, requested.connections)
-		}
-
-		// Second, those that the user had anyway. oldPeriods lists the old record's access from this span on.
-		for _, oldPeriod := range span.oldPeriods {
-			// Normally only the period that has begun by now counts. But moving an expiry from Friday to Monday also
-			// brings forward whatever was to follow it. So after a moved expiry, the later periods count too.
-			if !oldPeriod.From.After(span.newPeriod.From) || (scope.movesExpiry && !isBeforeRequestExpiry) {
-				permitted = append(permitted, oldPeriod.AccountRights)
-				connectionLimits = append(connectionLimits, oldPeriod.MaxConnections)
-			}
-		}
+		permitted, connectionLimits := justifiedAccess(span, scope)
+		coversNewLimit := func(l bus.ConnectionLimit) bool { return l.Includes(span.newPeriod.MaxConnections) }
 
 		// Describe whatever the new record gives beyond that. If nothing is justified, even connecting is too much.
 		excess := findExcess(span.newPeriod.AccountRights, permitted...)
@@ -85,7 +65,7 @@ func findUnrequestedGain(old, next bus.User, account bus.AppAccount, now time.Ti
 			excess = "keep the account without their groups"
 		case len(permitted) == 0:
 			excess = cmp.Or(excess, "connect")
-		case !slices.ContainsFunc(connectionLimits, func(l bus.ConnectionLimit) bool { return l.Includes(span.newPeriod.MaxConnections) }): // more than any justified limit
+		case !slices.ContainsFunc(connectionLimits, coversNewLimit):
 			excess = cmp.Or(excess, "open more connections")
 		}
 		if excess != "" {
@@ -93,6 +73,32 @@ func findUnrequestedGain(old, next bus.User, account bus.AppAccount, now time.Ti
 		}
 	}
 	return nil
+}
+
+// justifiedAccess returns the permissions and connection limits that a user may have during span: those that the grant
+// command with scope asks for, and those that the user had anyway.
+func justifiedAccess(span comparedPeriod, scope requestScope) (permitted []bus.AccountRights, limits []bus.ConnectionLimit) {
+	// What the command asks for counts until the command's expiry. For a user who has left their groups, it counts only
+	// if the command gives access that is independent of the groups.
+	isBeforeRequestExpiry := isLater(scope.until, &span.newPeriod.From)
+	requested := scope.at(span.newPeriod.From)
+	if isBeforeRequestExpiry && len(requested.rights) > 0 && (scope.mayOutlastGroups || !span.assumesGroupsLeft) {
+		permitted = slices.Clone(requested.rights)
+		limits = append(limits, requested.connections)
+	}
+
+	// oldPeriods lists the old record's access from this span on. Normally only the period that has begun by now
+	// counts. But moving an expiry from Friday to Monday also brings forward whatever was to follow it. So after a moved
+	// expiry, the later periods count too.
+	isAfterMovedExpiry := scope.movesExpiry && !isBeforeRequestExpiry
+	for _, oldPeriod := range span.oldPeriods {
+		hasBegun := !oldPeriod.From.After(span.newPeriod.From)
+		if hasBegun || isAfterMovedExpiry {
+			permitted = append(permitted, oldPeriod.AccountRights)
+			limits = append(limits, oldPeriod.MaxConnections)
+		}
+	}
+	return permitted, limits
 }
 
 // scopeOf works out the most that a grant request may give to a user, so that the result of applying the request can be

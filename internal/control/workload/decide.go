@@ -77,7 +77,8 @@ func Decide(state access.State, jwt string) (v Verdict) {
 		return v.fail(NoLogin, "the token has %d audiences, and must have one", len(t.audiences))
 	}
 	var found bool
-	if v.Machine, v.Workload, found = state.WorkloadByAudience(t.audiences[0]); !found {
+	v.Machine, v.Workload, found = state.WorkloadByAudience(t.audiences[0])
+	if !found {
 		return v.fail(NoLogin, "no workload login has the audience %.200q", t.audiences[0])
 	}
 
@@ -109,7 +110,8 @@ func Decide(state access.State, jwt string) (v Verdict) {
 		return v.fail(UnknownKey, "%v", err)
 	}
 
-	if v = v.checkClaims(t, state.SignerOf(issuer.Name, key)); v.Reason != "" {
+	v = v.checkClaims(t, state.SignerOf(issuer.Name, key))
+	if v.Reason != "" {
 		return v
 	}
 
@@ -149,14 +151,20 @@ func findSigningKey(t token, issuer bus.Issuer) (bus.IssuerKey, error) {
 		return key, fmt.Errorf("the token is signed with %s, and key %q is for %s", header.Algorithm, key.ID, key.Algorithm)
 	}
 
-	publicKey, err := x509.ParsePKIXPublicKey(key.Public)
-	if err == nil {
-		_, err = t.signed.Verify(publicKey)
-	}
-	if err != nil {
+	if !t.isSignedBy(key) {
 		return key, fmt.Errorf("key %q of issuer %s has not signed this token", key.ID, issuer.Name)
 	}
 	return key, nil
+}
+
+// isSignedBy reports whether the token's signature is valid for key. It is false if key can't be parsed.
+func (t token) isSignedBy(key bus.IssuerKey) bool {
+	publicKey, err := x509.ParsePKIXPublicKey(key.Public)
+	if err != nil {
+		return false
+	}
+	_, err = t.signed.Verify(publicKey)
+	return err == nil
 }
 
 // checkClaims compares the token's claims with those that the workload login requires, and returns v with a rejection
@@ -166,7 +174,8 @@ func (v Verdict) checkClaims(t token, signer access.Signer) Verdict {
 	// the token really comes from the workload's owner, so fill in v.Login even if the token is then rejected for its
 	// other claims.
 	owner, hasOwner := v.Workload.OwnerClaim()
-	if v.IsFromOwner = hasOwner && t.claim(owner.Name) == owner.Value; v.IsFromOwner {
+	v.IsFromOwner = hasOwner && t.claim(owner.Name) == owner.Value
+	if v.IsFromOwner {
 		v.Login = access.Login{Account: v.Workload.Account, Workload: access.WorkloadSession{
 			ID: v.Workload.ID, IssuedAt: t.issuedAt.Unix(), Seconds: v.Workload.MaxSessionSeconds, Instance: t.instance(), Signer: signer,
 		}}

@@ -37,7 +37,8 @@ func parseToken(text string) (t token, err error) {
 	if len(text) > bus.MaxWorkloadTokenSize {
 		return t, fmt.Errorf("the token has %d bytes, and may have at most %d", len(text), bus.MaxWorkloadTokenSize)
 	}
-	if t.signed, err = jose.ParseSignedCompact(text, algorithms); err != nil || !bus.IsWorkloadToken(text) {
+	t.signed, err = jose.ParseSignedCompact(text, algorithms)
+	if err != nil || !bus.IsWorkloadToken(text) {
 		return t, errors.New("the text is no JSON Web Token that is signed with RSA, ECDSA or Ed25519")
 	}
 
