@@ -46,35 +46,10 @@ func (s *Store) Save(ctx context.Context, roomID bus.RoomID, writeRecord func(st
 	contents := s.prefetchFiles(ctx, roomID, dir.Blobs)
 	checker := CopyChecker{Room: roomID} // validates the records, and collects the complete files in checker.Files
 	for _, blob := range dir.Blobs {
-		emitted := uint64(0) // the number of this file's records so far
-
-		// emit validates the file's next record and writes it. Its errors are marked as abortError, so that a NotFound
-		// from writeRecord isn't mistaken below for a removed file.
-		emit := func(keySuffix string, value []byte) error {
-			emitted++
-			r := stream.Record{Key: blob.ID + "." + keySuffix, Revision: emitted, At: blob.CreatedAt, Value: value}
-			if err := checker.Add(r); err != nil {
-				return &abortError{bus.E(bus.Internal, "file %s: %w", blob.Name,
-					err).WithHint("unibusctl room rm %s %s, or leave files out: --without-files", roomID, blob.Name)}
-			}
-			if err := writeRecord(r); err != nil {
-				return &abortError{err}
-			}
-			return nil
-		}
-
-		// Emit the chunks, numbered from 0, and then the end record.
-		err := contents.read(blob, func(p []byte) error { return emit(fmt.Sprintf("%08d", emitted), p) })
-		if err == nil {
-			var value []byte
-			if value, err = json.Marshal(blob); err == nil {
-				err = emit(EndRecordSuffix, value)
-			}
-		}
-
-		var abort *abortError
+		err := saveFile(contents, blob, &checker, writeRecord)
+		abort, isAborted := errors.AsType[*abortError](err)
 		switch {
-		case errors.As(err, &abort): // emit failed
+		case isAborted: // a record was invalid, or couldn't be written
 			return checker.Files, abort.error
 		case bus.CodeOf(err) == bus.NotFound: // the file was removed or replaced during the copy, so skip it
 		case err != nil: // reading the file failed
@@ -82,6 +57,35 @@ func (s *Store) Save(ctx context.Context, roomID bus.RoomID, writeRecord func(st
 		}
 	}
 	return checker.Files, nil
+}
+
+// saveFile reads the file blob from contents, and passes its records to checker and then to writeRecord: the chunks,
+// numbered from 0, and the end record. The errors of those two are marked as abortError, so that a NotFound from
+// writeRecord isn't mistaken for a removed file.
+func saveFile(contents prefetchedFiles, blob bus.StoredBlob, checker *CopyChecker, writeRecord func(stream.Record) error) error {
+	emitted := uint64(0) // the number of records so far
+	emit := func(keySuffix string, value []byte) error {
+		emitted++
+		r := stream.Record{Key: blob.ID + "." + keySuffix, Revision: emitted, At: blob.CreatedAt, Value: value}
+		if err := checker.Add(r); err != nil {
+			return &abortError{bus.E(bus.Internal, "file %s: %w", blob.Name, err).
+				WithHint("unibusctl room rm %s %s, or leave files out: --without-files", checker.Room, blob.Name)}
+		}
+		if err := writeRecord(r); err != nil {
+			return &abortError{err}
+		}
+		return nil
+	}
+
+	emitChunk := func(chunk []byte) error { return emit(fmt.Sprintf("%08d", emitted), chunk) }
+	if err := contents.read(blob, emitChunk); err != nil {
+		return err
+	}
+	description, err := json.Marshal(blob)
+	if err != nil {
+		return err
+	}
+	return emit(EndRecordSuffix, description)
 }
 
 // CopyChecker validates the records that Store.Save produced for one room, and collects the complete files in Files.

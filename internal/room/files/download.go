@@ -103,11 +103,11 @@ func (s *Store) readChunk(ctx context.Context, roomID bus.RoomID, blob bus.Store
 		case err == nil && m.Header.Get("Status") == "404":
 			// Either this replica lags or is corrupt, or somebody has removed the file since its lookup.
 			current, err := s.Find(ctx, roomID, blob.Name)
-			if err == nil && current.ID != blob.ID {
-				err = bus.E(bus.NotFound, "someone replaced the file during the download")
-			}
 			if err != nil {
 				return nil, err
+			}
+			if current.ID != blob.ID {
+				return nil, bus.E(bus.NotFound, "someone replaced the file during the download")
 			}
 			if m, err := replica.Last(ctx, s.cfg.Conn, Stream, subject); err == nil && m != nil {
 				return checkSize(m.Data)

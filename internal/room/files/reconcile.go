@@ -141,12 +141,11 @@ func (s *Store) listMarkers(ctx context.Context) (markers []stream.Message, err 
 // removeChunks deletes a file's chunks, and then the marker message that flags them for cleanup. It only logs a failure,
 // because Reconcile finishes the job later.
 func (s *Store) removeChunks(ctx context.Context, roomID bus.RoomID, blobID string) {
-	err := s.purge(ctx, chunksFilter(roomID, blobID))
-	if err == nil {
-		err = s.purge(ctx, markerSubject(roomID, blobID))
-	}
-	if err != nil {
-		s.cfg.Log.Warn("chunks not removed; the reconciler will", "room", roomID, "blob", blobID, "err", err)
+	for _, filter := range []string{chunksFilter(roomID, blobID), markerSubject(roomID, blobID)} {
+		if err := s.purge(ctx, filter); err != nil {
+			s.cfg.Log.Warn("chunks not removed; the reconciler will", "room", roomID, "blob", blobID, "err", err)
+			return
+		}
 	}
 }
 

@@ -52,7 +52,8 @@ func (s *Store) Restore(ctx context.Context, roomID bus.RoomID, blobs []bus.Stor
 func batchLength(blobs []bus.StoredBlob) int {
 	var bytes int64
 	for n, blob := range blobs {
-		if bytes += blob.Size; n == maxBatchFiles || bytes > maxBatchBytes {
+		bytes += blob.Size
+		if n == maxBatchFiles || bytes > maxBatchBytes {
 			return max(n, 1)
 		}
 	}
@@ -82,38 +83,57 @@ func (s *Store) restoreBatch(ctx context.Context, roomID bus.RoomID, blobs []bus
 		return nil, err
 	}
 
-	// Write the markers first. A marker is a message that flags an upload in progress, by which the background cleanup
-	// (Reconcile) finds its chunks if the restore is interrupted. Then write the chunks, and wait until they are
-	// stored.
-	err = batch.forEach(func(u *Upload) error { return u.renewMarker(ctx) })
-	for i := 0; i < len(batch) && err == nil; i++ {
-		err = batch[i].writeFromBackup(blobs[i].ID, records)
-	}
-	if err == nil {
-		err = batch.forEach(func(u *Upload) error { u.writing.Wait(); return u.chunkErr() })
+	if err := batch.writeChunks(ctx, blobs, records); err != nil {
+		batch.abort(ctx)
+		return batch, err
 	}
 
-	// Add the files to the room's directory. If that write isn't confirmed, it may still have succeeded.
-	mayBeListed := false
-	if err == nil {
-		err = s.updateDirectory(ctx, roomID, change.Caller{}, batch.addTo)
-		mayBeListed = errors.Is(err, errUnconfirmed)
-	}
-
-	// Clean up each upload according to the outcome.
-	return batch, batch.forEach(func(u *Upload) error {
-		switch {
-		case err == nil:
+	err = s.updateDirectory(ctx, roomID, change.Caller{}, batch.addTo)
+	if errors.Is(err, errUnconfirmed) { // the write may have succeeded, so leave the chunks to Reconcile
+		for _, u := range batch {
 			u.release()
-			u.removeMarker(ctx)
-		case mayBeListed: // the commit may have succeeded, so leave the chunks to Reconcile
-			u.release()
-		default:
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
-			defer cancel()
-			u.Abort(ctx)
 		}
+		return batch, err
+	}
+	if err != nil {
+		batch.abort(ctx)
+		return batch, err
+	}
+
+	return batch, batch.forEach(func(u *Upload) error {
+		u.release()
+		u.removeMarker(ctx)
+		return nil
+	})
+}
+
+// writeChunks stores the chunks of blobs, which it reads from records, and waits until they are stored. b has one
+// upload for each of blobs.
+func (b uploadBatch) writeChunks(ctx context.Context, blobs []bus.StoredBlob, records <-chan stream.Record) error {
+	// Write the markers first. A marker is a message that flags an upload in progress, by which the background cleanup
+	// (Reconcile) finds its chunks if the restore is interrupted.
+	if err := b.forEach(func(u *Upload) error { return u.renewMarker(ctx) }); err != nil {
 		return err
+	}
+
+	for i, u := range b {
+		if err := u.writeFromBackup(blobs[i].ID, records); err != nil {
+			return err
+		}
+	}
+	return b.forEach(func(u *Upload) error {
+		u.writing.Wait()
+		return u.chunkErr()
+	})
+}
+
+// abort aborts every upload of b, even if ctx is canceled.
+func (b uploadBatch) abort(ctx context.Context) {
+	_ = b.forEach(func(u *Upload) error { // the callback never fails
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
+		defer cancel()
+		u.Abort(ctx)
+		return nil
 	})
 }
 

@@ -266,25 +266,32 @@ func findBlob(d bus.BlobDirectory, name bus.BlobName) (int, bool) {
 // directory yet.
 func (s *Store) readDirectory(ctx context.Context, roomID bus.RoomID) (bus.BlobDirectory, uint64, error) {
 	dir := bus.BlobDirectory{V: bus.BlobDirectoryVersion, Room: roomID}
-	msgs, err := s.readCurrent(ctx, directorySubject(roomID))
-	if err == nil && len(msgs) == 0 {
-		// The replica that responded may have lost the directory, so ask the others before treating the room as empty.
-		var m *stream.Message
-		if m, err = replica.Last(ctx, s.cfg.Conn, Stream, directorySubject(roomID)); m != nil {
-			msgs = []stream.Message{*m}
-		}
-	}
-	if err != nil || len(msgs) == 0 {
+	m, err := s.findDirectoryMessage(ctx, roomID)
+	if err != nil || m == nil {
 		return dir, 0, err
 	}
 
-	if err := json.Unmarshal(msgs[0].Data, &dir); err != nil {
+	if err := json.Unmarshal(m.Data, &dir); err != nil {
 		return dir, 0, bus.E(bus.Internal, "the file list of room %s cannot be read: %w", roomID, err)
 	}
 	if err := dir.Validate(); err != nil || dir.Room != roomID {
 		return dir, 0, bus.E(bus.Internal, "the file list of room %s is invalid: %v", roomID, err)
 	}
-	return dir, msgs[0].Sequence, nil
+	return dir, m.Sequence, nil
+}
+
+// findDirectoryMessage returns the message with a room's current file directory, or nil if there is none.
+func (s *Store) findDirectoryMessage(ctx context.Context, roomID bus.RoomID) (*stream.Message, error) {
+	msgs, err := s.readCurrent(ctx, directorySubject(roomID))
+	if err != nil {
+		return nil, err
+	}
+	if len(msgs) > 0 {
+		return &msgs[0], nil
+	}
+
+	// The replica that responded may have lost the directory, so ask the others before treating the room as empty.
+	return replica.Last(ctx, s.cfg.Conn, Stream, directorySubject(roomID))
 }
 
 // readCurrent returns the up-to-date last message of every subject that matches one of filters. It first writes a barrier

@@ -1,7 +1,6 @@
 package files
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -63,28 +62,35 @@ func (s *Store) Begin(ctx context.Context, roomID bus.RoomID, info bus.BlobInfo)
 		return nil, err
 	}
 
-	// Check that the file fits into the room together with this process's other uploads, and count it as pending.
-	// withFile is called only for its check of the limits.
 	u := s.newUpload(roomID, info, make(slots, uploadSlots))
-	s.mu.Lock()
-	if _, err = s.withFile(dir, u.info, s.pendingBytes[roomID]); err == nil {
-		s.pendingBytes[roomID] += info.Size
-	}
-	s.mu.Unlock()
-	if err != nil {
+	if err := s.addPending(dir, u); err != nil {
 		return nil, err
 	}
 
 	// Reserve stream space last, so that a rejected upload reserves nothing.
 	u.ctx, u.cancel = context.WithCancel(ctx)
-	if err = s.checkSpace(ctx, info.Size); err == nil {
-		err = u.renewMarker(ctx)
+	if err := s.checkSpace(ctx, info.Size); err != nil {
+		u.release()
+		return nil, err
 	}
-	if err != nil {
+	if err := u.renewMarker(ctx); err != nil {
 		u.release()
 		return nil, err
 	}
 	return u, nil
+}
+
+// addPending counts u as pending in its room, whose directory is dir. It returns an error if the file doesn't fit into
+// the room together with this process's other uploads.
+func (s *Store) addPending(dir bus.BlobDirectory, u *Upload) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if _, err := s.withFile(dir, u.info, s.pendingBytes[u.room]); err != nil { // called only for its check of the limits
+		return err
+	}
+	s.pendingBytes[u.room] += u.info.Size
+	return nil
 }
 
 // release stops the upload's chunk writes, waits for them, and removes the file from the room's pending bytes. It
@@ -214,7 +220,10 @@ func (u *Upload) Write(buf *[ChunkSize]byte, n int) error {
 
 	slot := u.window.acquire(u.ctx.Done())
 	if slot == nil {
-		return cmp.Or(u.chunkErr(), error(bus.E(bus.Unavailable, "the upload was interrupted: %w", context.Cause(u.ctx))))
+		if err := u.chunkErr(); err != nil {
+			return err
+		}
+		return bus.E(bus.Unavailable, "the upload was interrupted: %w", context.Cause(u.ctx))
 	}
 
 	subject := chunkSubject(u.room, u.info.ID, u.chunks)

@@ -428,12 +428,13 @@ func Sender(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) (bu
 		_, sender, _, err = senders.ParseRoomSubject(m.Subject)
 		return err
 	})
-
-	// The callback never ran, so there is no such message.
-	if err == nil && sender == (bus.UserKey{}) {
-		err = bus.E(bus.NotFound, "room %s keeps no message %d", room, seq).WithHint("unibusctl room history %s", room)
+	if err != nil {
+		return sender, err
 	}
-	return sender, err
+	if sender == (bus.UserKey{}) { // the callback never ran, so there is no such message
+		return sender, bus.E(bus.NotFound, "room %s keeps no message %d", room, seq).WithHint("unibusctl room history %s", room)
+	}
+	return sender, nil
 }
 
 // Erase deletes a message from a room's stream on every node, and makes the servers overwrite its bytes. It returns the
@@ -469,19 +470,24 @@ func deleteMessage(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
 		return nil, nil
 	}
-	if err == nil {
-		err = s.SecureDeleteMsg(ctx, seq)
+	if err != nil {
+		return nil, notErasedError(room, seq, err)
 	}
+
 	// Another call may already have deleted the message. The server has several error codes for that case, so check
 	// whether the message is gone.
-	if err != nil && s != nil && isMessageGone(ctx, nc, room, seq) {
-		return s, nil
-	}
-	if err != nil {
-		// The message already counts as deleted for readers: the room's record hides it before its bytes are erased.
-		return nil, bus.E(bus.Unavailable, "message %d of room %s is deleted, but not erased yet: %w", seq, room, err).WithHint("repeat the command")
+	err = s.SecureDeleteMsg(ctx, seq)
+	if err != nil && !isMessageGone(ctx, nc, room, seq) {
+		return nil, notErasedError(room, seq, err)
 	}
 	return s, nil
+}
+
+// notErasedError returns the error for a message whose bytes couldn't be erased. The message already counts as deleted
+// for readers, because the room's record hides it first.
+func notErasedError(room bus.RoomID, seq uint64, cause error) error {
+	return bus.E(bus.Unavailable, "message %d of room %s is deleted, but not erased yet: %w", seq, room, cause).
+		WithHint("repeat the command")
 }
 
 // isMessageGone reports whether the leader of a room's stream confirms that it doesn't have message seq. It calls the

@@ -43,28 +43,23 @@ const maxTailReads = 5
 // up to maxTailReads times.
 func readJobRoom(ctx context.Context, nc *nats.Conn, room bus.RoomID, visit func(stream.Record) error) (replica.Comparison, error) {
 	summary, err := Read(ctx, nc, room, visit)
+	if err != nil {
+		return summary, err
+	}
 
 	// Replacements are recognized by their subject, which names the system key as the sender.
 	systemPrefix := strings.TrimSuffix(bus.StoreSubject(room, bus.SystemKey(), ">"), ">")
-	mayHaveMoreReplacements := true // assume that there were some during the first read
 	for range maxTailReads {
-		if err != nil || !mayHaveMoreReplacements {
-			break
-		}
-
 		// Read from after the last message seen to the end of the stream.
-		mayHaveMoreReplacements = false
-		err = replica.ReadRange(ctx, nc, bus.RoomStream(room), summary.LastSeq+1, math.MaxUint64, func(m stream.Message) error {
-			mayHaveMoreReplacements = mayHaveMoreReplacements || strings.HasPrefix(m.Subject, systemPrefix)
-
-			// Count the message in the summary. If the room was empty so far, it is also the first message.
-			if summary.Messages++; summary.Messages == 1 {
-				summary.FirstSeq = m.Sequence
-			}
-			summary.LastSeq = m.Sequence
-
+		foundReplacement := false
+		err := replica.ReadRange(ctx, nc, bus.RoomStream(room), summary.LastSeq+1, math.MaxUint64, func(m stream.Message) error {
+			foundReplacement = foundReplacement || strings.HasPrefix(m.Subject, systemPrefix)
+			extendTo(&summary.Extent, m.Sequence)
 			return visit(toRecord(m))
 		})
+		if err != nil || !foundReplacement {
+			return summary, err
+		}
 	}
-	return summary, err
+	return summary, nil
 }

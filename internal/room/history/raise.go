@@ -84,7 +84,7 @@ func raiseLimits(ctx context.Context, js jetstream.JetStream, room bus.RoomID, s
 	ctx, cancel := context.WithTimeout(ctx, raiseTimeout)
 	defer cancel()
 	_, err := js.UpdateStream(ctx, raised)
-	if apiErr := new(jetstream.APIError); errors.As(err, &apiErr) {
+	if _, isRejected := errors.AsType[*jetstream.APIError](err); isRejected {
 		return wrapStreamError(room, err)
 	}
 

@@ -42,15 +42,19 @@ func ReadRoom(ctx context.Context, nc *nats.Conn, room bus.Room, each func(strea
 		}
 
 		seen[subject] = true
-
-		// Extend the count and the sequence range that Read returned.
-		if comparison.Messages++; comparison.Messages == 1 {
-			comparison.FirstSeq = m.Sequence
-		}
-		comparison.LastSeq = m.Sequence
+		extendTo(&comparison.Extent, m.Sequence)
 		return each(toRecord(m))
 	})
 	return comparison, err
+}
+
+// extendTo counts one more message in extent. Its sequence seq is after all those counted so far.
+func extendTo(extent *stream.Extent, seq uint64) {
+	if extent.Messages == 0 {
+		extent.FirstSeq = seq
+	}
+	extent.Messages++
+	extent.LastSeq = seq
 }
 
 // isLastSequence reports whether the leader of a room's stream has stored nothing after seq.

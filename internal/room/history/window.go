@@ -63,6 +63,7 @@ func (w *chunkWindow) sendFirst(ctx context.Context, chunk []byte, messages uint
 		if err == nil {
 			w.stored = messages
 			_, err = decodeRestoreResponse(m.Data)
+			return err
 		}
 		if !errors.Is(err, nats.ErrNoResponders) || stream.Pause(ctx, pollInterval) != nil {
 			return err

@@ -3,7 +3,6 @@ package roomkeys
 import (
 	"context"
 	"slices"
-	"sort"
 	"strconv"
 	"strings"
 	"time"
@@ -40,21 +39,25 @@ func PruneKeys(ctx context.Context, store *change.Store, room bus.Room, findOlde
 	case room.Returns: // a restore from backup is writing the room's keys, so leave them alone
 		return 0, nil
 	}
+
 	// List the candidates before looking at the content. A restore writes messages before their keys, so the messages
 	// of every listed key are then already there.
 	keysToDelete, err := change.Keys(ctx, store, stream.RoomKeys, filter)
-	if err == nil && !room.MustPurge() && len(keysToDelete) > 0 {
-		var oldestContent OldestContent
-		var firstNeeded uint64
-		if oldestContent, err = findOldest(ctx); err == nil {
-			firstNeeded, err = firstNeededEpoch(ctx, store, room.ID, oldestContent)
-		}
-
-		// Take the epochs that are still needed off the list. After an error, the list is never used.
-		keysToDelete = slices.DeleteFunc(keysToDelete, func(key string) bool { return epochFromKey(key) >= firstNeeded })
-	}
 	if err != nil {
 		return 0, err
+	}
+
+	// Take the epochs that are still needed off the list.
+	if !room.MustPurge() && len(keysToDelete) > 0 {
+		oldestContent, err := findOldest(ctx)
+		if err != nil {
+			return 0, err
+		}
+		firstNeeded, err := firstNeededEpoch(ctx, store, room.ID, oldestContent)
+		if err != nil {
+			return 0, err
+		}
+		keysToDelete = slices.DeleteFunc(keysToDelete, func(key string) bool { return epochFromKey(key) >= firstNeeded })
 	}
 
 	return len(keysToDelete), change.WriteTombstones(ctx, store, stream.RoomKeys, keysToDelete)
@@ -89,19 +92,6 @@ func firstNeededEpoch(ctx context.Context, reader recordReader, room bus.RoomID,
 		return 0, err
 	}
 
-	// epochStart returns when an epoch began. The binary search below can't handle errors, so the first one is kept in
-	// err, and returned at the end.
-	epochStart := func(epoch uint64) (at time.Time) {
-		var record *epochRecord
-		if err == nil {
-			record, err = epochs.requireEpoch(ctx, epoch)
-		}
-		if err == nil {
-			at = record.CreatedAt
-		}
-		return at
-	}
-
 	// Work out since when keys are needed: the earliest of three times. The first is the start of the epoch in use.
 	neededSince := newest.CreatedAt
 
@@ -114,18 +104,34 @@ func firstNeededEpoch(ctx context.Context, reader recordReader, room bus.RoomID,
 	// The third is the start of the epoch that the oldest message names. That alone could be too late as well, because
 	// a sender can name any epoch.
 	if 0 < oldest.Epoch && oldest.Epoch < newest.Epoch {
-		if at := epochStart(oldest.Epoch); at.Before(neededSince) {
-			neededSince = at
+		named, err := epochs.requireEpoch(ctx, oldest.Epoch)
+		if err != nil {
+			return 0, err
+		}
+		if named.CreatedAt.Before(neededSince) {
+			neededSince = named.CreatedAt
 		}
 	}
 
 	// Senders may use a key for a while after it is replaced, so go back further.
-	neededSince = neededSince.Add(-keyGracePeriod)
+	return epochs.epochAt(ctx, neededSince.Add(-keyGracePeriod), newest.Epoch)
+}
 
-	// Count the old epochs that had been replaced by then, which aren't needed. Epochs are numbered from 1, so index 0
-	// tests epoch 1, which was replaced when epoch 2 began. Hence i+2.
-	unneededCount := sort.Search(int(newest.Epoch)-1, func(i int) bool {
-		return epochStart(uint64(i) + 2).After(neededSince)
-	})
-	return uint64(unneededCount) + 1, err
+// epochAt returns the epoch that was in use at the time at: the first one that hadn't been replaced by then. It
+// considers the epochs from 1 to newest, by binary search.
+func (s *epochStore) epochAt(ctx context.Context, at time.Time, newest uint64) (uint64, error) {
+	low, high := uint64(1), newest
+	for low < high {
+		middle := (low + high) / 2
+		successor, err := s.requireEpoch(ctx, middle+1)
+		if err != nil {
+			return 0, err
+		}
+		if successor.CreatedAt.After(at) {
+			high = middle
+		} else {
+			low = middle + 1
+		}
+	}
+	return low, nil
 }

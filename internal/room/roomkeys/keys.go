@@ -63,11 +63,11 @@ func Read(ctx context.Context, reader recordReader, room bus.RoomID, user, recip
 
 	epochs := newEpochStore(reader, room)
 	newest, err := epochs.newestEpoch(ctx)
-	if err == nil && newest == nil && roomRecord.Purged { // clients would mistake a room without epochs for stale state
-		err = bus.E(bus.Conflict, "room %s was archived, and its messages and files were purged", room)
-	}
 	if err != nil {
 		return page, err
+	}
+	if newest == nil && roomRecord.Purged { // clients would mistake a room without epochs for stale state
+		return page, bus.E(bus.Conflict, "room %s was archived, and its messages and files were purged", room)
 	}
 
 	// Compare the newest roster with the room's members, to see who is waiting for the key and whether a new one is
@@ -75,16 +75,7 @@ func Read(ctx context.Context, reader recordReader, room bus.RoomID, user, recip
 	page.Why, page.Waiting = compareRoster(state, room, newest)
 	page.RekeyRequired = len(page.Why) > 0
 
-	// An epoch is incomplete if its creation was interrupted before all envelopes were stored. Ordinary members don't
-	// see such an epoch, and keep using the previous key. Owners do see it, because they create the next one. So does
-	// an admin while someone is waiting to become an owner, because appointing that owner refers to the newest epoch.
-	membership, _, _ := state.Membership(room, user)
-	userRecord, _, _ := state.User(user)
-	isAppointingAdmin := userRecord.Role == bus.Admin && slices.ContainsFunc(page.Waiting, func(w bus.WaitingMember) bool {
-		return w.Role == bus.Owner
-	})
-
-	if membership.Role != bus.Owner && !isAppointingAdmin {
+	if !seesIncompleteEpochs(state, room, user, page.Waiting) {
 		// Step back to the last complete epoch. But stop at one that the client evidently knows: a client that asks for
 		// what follows epoch 6 has seen epoch 7, perhaps as an owner. It would reject an answer without 7 as outdated.
 		for newest != nil && !newest.Complete && (afterEpoch == 0 || newest.Epoch != afterEpoch+1) {
@@ -103,24 +94,43 @@ func Read(ctx context.Context, reader recordReader, room bus.RoomID, user, recip
 	// admin has appointed an owner, so the earlier rosters may be skipped.
 	page.Begin = newest.Ordinary
 
-	// Add epochs until the page is full. Next is then the cursor for the following page.
+	err = epochs.fillPage(ctx, &page, recipient, afterEpoch, newest, limit)
+	return page, err
+}
+
+// seesIncompleteEpochs reports whether user is shown an epoch whose creation was interrupted before all envelopes were
+// stored. Ordinary members aren't, and keep using the previous key. Owners are, because they create the next one. So is
+// an admin while one of waiting is to become an owner, because appointing that owner refers to the newest epoch.
+func seesIncompleteEpochs(state access.State, room bus.RoomID, user bus.UserKey, waiting []bus.WaitingMember) bool {
+	membership, _, _ := state.Membership(room, user)
+	userRecord, _, _ := state.User(user)
+	hasWaitingOwner := slices.ContainsFunc(waiting, func(w bus.WaitingMember) bool { return w.Role == bus.Owner })
+	return membership.Role == bus.Owner || (userRecord.Role == bus.Admin && hasWaitingOwner)
+}
+
+// fillPage adds to page the epochs that follow afterEpoch, up to newest, each with its key encrypted for recipient. If
+// the page gets full first, by size or with limit epochs, page.Next is the cursor for the following page.
+func (s *epochStore) fillPage(
+	ctx context.Context, page *bus.RoomKeys, recipient bus.UserKey, afterEpoch uint64, newest *epochRecord, limit int,
+) error {
 	pageBytes := 0
 	for epoch := afterEpoch + 1; epoch <= newest.Epoch; epoch++ {
 		if len(page.Epochs) == limit || pageBytes > maxPageBytes {
 			page.Next = epoch - 1
 			break
 		}
-		record, err := epochs.requireEpoch(ctx, epoch)
+		record, err := s.requireEpoch(ctx, epoch)
 		if err != nil {
-			return page, err
+			return err
 		}
 
 		// Withhold the key of an incomplete epoch, because others might never be able to read what this user sends with
 		// it.
 		var envelope []byte
 		if epoch < newest.Epoch || newest.Complete {
-			if envelope, err = epochs.getEnvelope(ctx, record, recipient); err != nil {
-				return page, err
+			envelope, err = s.getEnvelope(ctx, record, recipient)
+			if err != nil {
+				return err
 			}
 		}
 
@@ -128,7 +138,7 @@ func Read(ctx context.Context, reader recordReader, room bus.RoomID, user, recip
 		page.Epochs = append(page.Epochs, bus.RoomEpoch{Epoch: epoch, Roster: roster, Envelope: envelope, CreatedAt: record.CreatedAt})
 		pageBytes += len(roster)
 	}
-	return page, nil
+	return nil
 }
 
 func notEncryptedError(room bus.RoomID) *bus.Error {
@@ -235,17 +245,20 @@ func NewEpoch(ctx context.Context, store *change.Store, roster *seal.Roster, env
 	record := newest
 	isRetry := newest != nil && bytes.Equal(newest.roster.Bytes(), roster.Bytes())
 	if !isRetry {
-		if err = checkSuccessor(state, roster, newest); err == nil {
-			record, err = epochs.newEpochRecord(ctx, roster, newest)
+		if err := checkSuccessor(state, roster, newest); err != nil {
+			return change.Result{}, err
 		}
+		record, err = epochs.newEpochRecord(ctx, roster, newest)
 		if err != nil {
 			return change.Result{}, err
 		}
 	}
 
-	// Already means that an earlier call has done everything.
-	result := change.Result{What: fmt.Sprintf("room %s has epoch %d, of %d members", room, roster.Epoch,
-		len(roster.Members)), Revision: record.rev, Already: isRetry && record.Complete}
+	result := change.Result{
+		What:     fmt.Sprintf("room %s has epoch %d, of %d members", room, roster.Epoch, len(roster.Members)),
+		Revision: record.rev,
+		Already:  isRetry && record.Complete, // an earlier call has done everything
+	}
 
 	// Check the roster and envelopes against the room's current members. Also note the newest revision of their
 	// memberships in the record, so that later changes can be detected.
@@ -258,37 +271,40 @@ func NewEpoch(ctx context.Context, store *change.Store, roster *seal.Roster, env
 		return result, nil
 	}
 
-	// Charge the quota for all writes in advance: the envelopes, and twice the epoch record. That record holds the
-	// roster in base64, either in full (Roster) or as a difference from an earlier one (Delta).
 	entries := record.envelopeEntries(envelopes)
-	totalBytes := 2 * base64.StdEncoding.EncodedLen(len(record.Roster)+len(record.Delta))
-	for _, e := range entries {
-		totalBytes += len(e.value)
-	}
-	if err := attempt.ChargeQuota(stream.RoomKeys, 2+len(entries), totalBytes); err != nil {
+	if err := chargeEpochQuota(attempt, record, entries); err != nil {
 		return change.Result{}, err
 	}
 
-	// Write 1: the epoch record. Expecting revision 0 makes this fail if somebody else was first.
 	if !isRetry {
-		if record.rev, err = attempt.Write(ctx, stream.RoomKeys, epochKey(room, roster.Epoch), record, 0); err != nil {
-			if bus.CodeOf(err) == bus.Conflict {
-				return change.Result{}, epochConflictError(roster)
-			}
+		// Expecting revision 0 makes this fail if somebody else was first.
+		record.rev, err = attempt.Write(ctx, stream.RoomKeys, epochKey(room, roster.Epoch), record, 0)
+		if bus.CodeOf(err) == bus.Conflict {
+			return change.Result{}, epochConflictError(roster)
+		}
+		if err != nil {
 			return change.Result{}, err
 		}
 	}
 
-	// Write 2: the envelopes.
 	if err := writeEnvelopes(ctx, attempt, roster, entries); err != nil {
 		return change.Result{}, err
 	}
 
-	// Write 3: mark the epoch complete.
 	record.Complete = true
 	result.Revision, err = attempt.Write(ctx, stream.RoomKeys, epochKey(room, roster.Epoch), record, record.rev)
 	result.Elapsed = attempt.State().Now.Sub(state.Now)
 	return result, err
+}
+
+// chargeEpochQuota charges the quota for all writes of an epoch in advance: the envelopes in entries, and twice record.
+func chargeEpochQuota(attempt *change.Attempt, record *epochRecord, entries []kvEntry) error {
+	// The record holds the roster in base64, either in full (Roster) or as a difference from an earlier one (Delta).
+	totalBytes := 2 * base64.StdEncoding.EncodedLen(len(record.Roster)+len(record.Delta))
+	for _, e := range entries {
+		totalBytes += len(e.value)
+	}
+	return attempt.ChargeQuota(stream.RoomKeys, 2+len(entries), totalBytes)
 }
 
 func epochConflictError(r *seal.Roster) *bus.Error {
@@ -480,21 +496,9 @@ func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.U
 
 	state := attempt.State()
 	caller := attempt.Caller().Key
-	switch r, _, ok := state.Room(room); {
-	case !ok:
-		return change.Result{}, change.RoomNotFoundError(room)
-	case !r.Encrypted:
-		return change.Result{}, notEncryptedError(room)
-	case r.Status != bus.RoomActive && user != caller: // the last members of an archived room can still read it, even with a new key
-		return change.Result{}, bus.E(bus.Conflict, "room %s is archived", room)
-	}
-
-	membership, _, hasMembership := state.Membership(room, user)
-	member, _, hasUser := state.User(user)
-	if !hasMembership || membership.Status != bus.Present || !hasUser || !member.ActiveAt(state.Now) || member.EncryptionKey == nil {
-		return change.Result{}, bus.E(bus.Conflict, "%s is not an active member of room %s with an encryption key", user,
-			room).
-			WithHint("unibusctl room members %s", room)
+	member, err := findKeyRecipient(state, room, user, caller)
+	if err != nil {
+		return change.Result{}, err
 	}
 
 	epochs := newEpochStore(attempt, room)
@@ -541,6 +545,31 @@ func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.U
 		}
 	}
 
-	return change.Result{What: fmt.Sprintf("%s has the keys of %d more epochs of room %s", member.Handle, len(envelopes),
-		room), Revision: newest.rev, Elapsed: attempt.State().Now.Sub(state.Now)}, nil
+	return change.Result{
+		What:     fmt.Sprintf("%s has the keys of %d more epochs of room %s", member.Handle, len(envelopes), room),
+		Revision: newest.rev,
+		Elapsed:  attempt.State().Now.Sub(state.Now),
+	}, nil
+}
+
+// findKeyRecipient returns the record of user, for whom caller wants to store keys of room. It returns an error unless
+// the room is encrypted, and user is an active member with an encryption key.
+func findKeyRecipient(state access.State, room bus.RoomID, user, caller bus.UserKey) (bus.User, error) {
+	switch r, _, ok := state.Room(room); {
+	case !ok:
+		return bus.User{}, change.RoomNotFoundError(room)
+	case !r.Encrypted:
+		return bus.User{}, notEncryptedError(room)
+	case r.Status != bus.RoomActive && user != caller: // the last members of an archived room can still read it, even with a new key
+		return bus.User{}, bus.E(bus.Conflict, "room %s is archived", room)
+	}
+
+	membership, _, hasMembership := state.Membership(room, user)
+	member, _, hasUser := state.User(user)
+	isActiveMember := hasMembership && membership.Status == bus.Present && hasUser && member.ActiveAt(state.Now)
+	if !isActiveMember || member.EncryptionKey == nil {
+		return bus.User{}, bus.E(bus.Conflict, "%s is not an active member of room %s with an encryption key", user, room).
+			WithHint("unibusctl room members %s", room)
+	}
+	return member, nil
 }

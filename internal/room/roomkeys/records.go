@@ -189,10 +189,13 @@ func (s *epochStore) getEpoch(ctx context.Context, epoch uint64) (*epochRecord, 
 // exist.
 func (s *epochStore) requireEpoch(ctx context.Context, epoch uint64) (*epochRecord, error) {
 	e, err := s.getEpoch(ctx, epoch)
-	if err == nil && e == nil {
-		err = bus.E(bus.Internal, "the key history of room %s is missing epoch %d, although it has later ones", s.room, epoch)
+	if err != nil {
+		return nil, err
 	}
-	return e, err
+	if e == nil {
+		return nil, bus.E(bus.Internal, "the key history of room %s is missing epoch %d, although it has later ones", s.room, epoch)
+	}
+	return e, nil
 }
 
 // decode parses and caches the stored record of an epoch (key generation), including its signed member list (roster).
@@ -209,19 +212,23 @@ func (s *epochStore) decode(ctx context.Context, m *stream.Message) (_ *epochRec
 		return nil, bus.E(bus.Internal, "the record of an epoch of room %s cannot be read: it has an unknown version or the wrong key", s.room)
 	}
 
+	rosterError := func(err error) error {
+		return bus.E(bus.Internal, "the roster of epoch %d of room %s cannot be read: %w", record.Epoch, s.room, err)
+	}
 	rosterBytes := record.Roster
 	if record.Delta != nil && deltaBaseEpoch(record.Epoch) > 0 {
-		var base *epochRecord
-		if base, err = s.requireEpoch(ctx, deltaBaseEpoch(record.Epoch)); err != nil {
+		base, err := s.requireEpoch(ctx, deltaBaseEpoch(record.Epoch))
+		if err != nil {
 			return nil, err
 		}
 		rosterBytes, err = decodeDelta(record.Delta, base.roster.Bytes())
+		if err != nil {
+			return nil, rosterError(err)
+		}
 	}
-	if err == nil {
-		record.roster, err = seal.ParseRoster(rosterBytes)
-	}
+	record.roster, err = seal.ParseRoster(rosterBytes)
 	if err != nil {
-		return nil, bus.E(bus.Internal, "the roster of epoch %d of room %s cannot be read: %w", record.Epoch, s.room, err)
+		return nil, rosterError(err)
 	}
 
 	s.cache[record.Epoch] = record
