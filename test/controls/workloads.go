@@ -151,7 +151,7 @@ var workloadControls = []Control{
 	},
 	{
 		"workload-public-rule", "a rule admits whoever takes the name of a deleted repository",
-		[]Edit{{workloadChange, "cmp.Or(rule.CheckFor(issuer.URL),", "cmp.Or(issuer.Validate(),"}},
+		[]Edit{{workloadChange, "rule.CheckFor(issuer.URL); err != nil {", "rule.CheckFor(issuer.URL); false {"}},
 		keepsLogins,
 	},
 	{
