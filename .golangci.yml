@@ -35,7 +35,8 @@ linters:
         - fmt.Fprintln
         - (*unibus.internal/cli/unibusctl/internal/term.Console).Printf
         - (*unibus.internal/cli/unibusctl/internal/term.Console).PrintText
-        - (*unibus.internal/cli/unibusctl/internal/term.Console).Reportf
+        - (unibus.internal/cli/unibusctl/internal/dialog.Printer).Printf
+        - (unibus.internal/cli/unibusctl/internal/dialog.Printer).PrintText
     forbidigo:
       analyze-types: true
       forbid:

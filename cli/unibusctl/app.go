@@ -10,16 +10,17 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/accesscmd"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/cmd/migratecmd"
 	"unibus.internal/cli/unibusctl/internal/cmd/opscmd"
 	"unibus.internal/cli/unibusctl/internal/cmd/roomcmd"
 	"unibus.internal/cli/unibusctl/internal/cmd/watchcmd"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // allCommands returns all top-level commands.
@@ -108,12 +109,12 @@ func runTree(ctx context.Context, a *cmdutil.App, root *cli.Command, argv []stri
 	// ctx is canceled by a signal. In that case report only "interrupted", unless the error is an OutcomeError, which
 	// says what the command had done by then.
 	if err != nil && ctx.Err() != nil {
-		if outcome := new(term.OutcomeError); errors.As(err, &outcome) {
+		if outcome := new(clierr.OutcomeError); errors.As(err, &outcome) {
 			a.ReportError(completeHint(a, err))
 		} else {
 			a.ReportError(errors.New("interrupted"))
 		}
-		return term.ExitInterrupted
+		return clierr.ExitInterrupted
 	}
 	return a.ReportError(completeHint(a, explainError(ctx, a, err)))
 }
@@ -128,7 +129,7 @@ func newRootCommand(a *cmdutil.App, commands []*cli.Command) *cli.Command {
 	cmdutil.InstallParsers(commands)
 	cmdutil.InstallGitWarnings(a, commands)
 	return &cli.Command{
-		Name:        term.Program,
+		Name:        dialog.Program,
 		Usage:       "use and operate unibus, a NATS cluster with user management",
 		Flags:       append(outputFlags(), cmdutil.GlobalFlags(a)...),
 		Subcommands: commands,
@@ -144,7 +145,7 @@ func newRootCommand(a *cmdutil.App, commands []*cli.Command) *cli.Command {
 // rejected key or a timeout, and makes any suggested command fit the way that unibusctl was invoked. Usage errors, and
 // errors that aren't a bus.Error, are returned unchanged.
 func completeHint(a *cmdutil.App, err error) error {
-	var usage *term.UsageError
+	var usage *clierr.UsageError
 	var busErr *bus.Error
 	if errors.As(err, &usage) || !errors.As(err, &busErr) {
 		return err
@@ -169,8 +170,8 @@ func completeHint(a *cmdutil.App, err error) error {
 	}
 
 	// If this command bypassed the API with --direct, the suggested command must do so too.
-	if rest, ok := strings.CutPrefix(hint, term.Program+" "); ok && a.Settings.Direct && !strings.HasPrefix(rest, "--direct") {
-		hint = term.Program + " --direct " + rest
+	if rest, ok := strings.CutPrefix(hint, dialog.Program+" "); ok && a.Settings.Direct && !strings.HasPrefix(rest, "--direct") {
+		hint = dialog.Program + " --direct " + rest
 	}
 
 	// Adapt the suggested command to the cluster in use, unless this command works only on files. The rewriter

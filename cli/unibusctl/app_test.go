@@ -17,10 +17,11 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdtest"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/join"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func testApp() (a *cmdutil.App, out, errw *bytes.Buffer) {
@@ -41,13 +42,13 @@ func TestHelpOfEveryCommand(t *testing.T) {
 	walk = func(path []string, c *cli.Command) {
 		name := strings.Join(path, " ")
 		out.Reset()
-		if code := runCommandLine(context.Background(), a, append(slices.Clone(path), "--help")); code != term.ExitDone {
+		if code := runCommandLine(context.Background(), a, append(slices.Clone(path), "--help")); code != clierr.ExitDone {
 			t.Errorf("%s --help exits %d", name, code)
 		}
 		if c.Usage == "" || !strings.Contains(strings.Join(strings.Fields(out.String()), " "), c.Usage) {
 			t.Errorf("%s: no usage in its help", name)
 		}
-		if len(c.Subcommands) == 0 && !strings.Contains(c.Description, term.Program+" ") {
+		if len(c.Subcommands) == 0 && !strings.Contains(c.Description, dialog.Program+" ") {
 			t.Errorf("%s: no example in its help", name)
 		}
 		for line := range strings.Lines(strings.ReplaceAll(c.Description, "\\\n", "")) {
@@ -127,7 +128,7 @@ func TestCommandNamesAreValidArguments(t *testing.T) {
 			}
 			err := a.Run(t.Context(), root, line, nil)
 			mayBeRejected := strings.TrimSpace(word) == "" && strings.Contains(at.ArgsUsage, "[") // a blank optional argument
-			if mayBeRejected && term.ExitCode(err) == term.ExitUsage && got == nil {
+			if mayBeRejected && clierr.ExitCode(err) == clierr.ExitUsage && got == nil {
 				continue
 			}
 			if err != nil || !slices.Equal(got, want) {
@@ -202,8 +203,8 @@ func TestInterruptedExits130(t *testing.T) {
 	a, _, errw := testApp()
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
-	if code := runCommandLine(ctx, a, []string{"identity", "convert", "no-key"}); code != term.ExitInterrupted {
-		t.Errorf("exit %d, want %d; %s", code, term.ExitInterrupted, errw)
+	if code := runCommandLine(ctx, a, []string{"identity", "convert", "no-key"}); code != clierr.ExitInterrupted {
+		t.Errorf("exit %d, want %d; %s", code, clierr.ExitInterrupted, errw)
 	}
 }
 
@@ -212,7 +213,7 @@ func TestInterruptedExits130(t *testing.T) {
 func TestContextsOfClustersAreKeptApart(t *testing.T) {
 	a, _, _ := testApp()
 	home := t.TempDir()
-	a.Getenv = func(name string) string { return map[string]string{"XDG_CONFIG_HOME": home}[name] }
+	a.Env = func(name string) string { return map[string]string{"XDG_CONFIG_HOME": home}[name] }
 	for i, c := range []struct{ url, name string }{
 		{"tls://n1.one:4250,tls://n2.one:4250", "unibus-alice"},
 		{"tls://n2.one:4250", "unibus-alice"},
@@ -240,8 +241,8 @@ func TestCompletionDoesNotWait(t *testing.T) {
 		t.Fatal(err)
 	}
 	a, out, errw := testApp()
-	a.Rand, a.Now = rand.Reader, time.Now
-	if code := runCommandLine(t.Context(), a, []string{"identity", "new", "--out", seed}); code != term.ExitDone {
+	a.Rand, a.Clock = rand.Reader, time.Now
+	if code := runCommandLine(t.Context(), a, []string{"identity", "new", "--out", seed}); code != clierr.ExitDone {
 		t.Fatalf("identity new: exit %d: %s", code, errw)
 	}
 	out.Reset()
@@ -249,11 +250,11 @@ func TestCompletionDoesNotWait(t *testing.T) {
 	code := runCommandLine(t.Context(), a,
 		[]string{"--api-url", hangs.URL, "--ca", ca, "--identity", seed, "room", "add", "", "--generate-bash-completion"})
 	took := time.Since(began)
-	isLate := took >= term.ReadTimeout
+	isLate := took >= dialog.ReadTimeout
 	if os.Getenv("UNIBUS_TIMED") != "" { // on a slow machine it may give up during the handshake
 		isLate = len(asked) == 0 || took > 3*completionTimeout
 	}
-	if code != term.ExitDone || out.Len() > 0 || isLate {
+	if code != clierr.ExitDone || out.Len() > 0 || isLate {
 		t.Errorf("exit %d after %s and %d requests: %s", code, took, len(asked), out)
 	}
 }

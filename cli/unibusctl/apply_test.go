@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 )
 
 func writeTestFile(t *testing.T, name, text string) string {
@@ -46,7 +46,7 @@ func TestApplyPrintsFleetTokenOnlyOnRequest(t *testing.T) {
 		isShown bool
 	}{
 		"": {}, "--json": {}, "--secrets-out -": {isShown: true}, "--json --secrets-out -": {isShown: true}, "--json --secrets-out " + private: {},
-		"--secrets-out " + public: {code: term.ExitFailed}, "--secrets-out=": {code: term.ExitUsage},
+		"--secrets-out " + public: {code: clierr.ExitFailed}, "--secrets-out=": {code: clierr.ExitUsage},
 	} {
 		invites.Store("")
 		code, out, errw := run(append([]string{"apply", file, "--yes"}, strings.Fields(flags)...)...)
@@ -71,7 +71,7 @@ func TestApplyKeepsPipedOutputOfOlderFiles(t *testing.T) {
 		{"version: 2\nusers: {zoe: {}}", "+ invite zoe as member\n", "[widens access] invite zoe as member\n"},
 		{"version: 3\nusers: {zoe: {}}", "+ invite zoe as member  [widens access]\n", ""},
 	} {
-		if code, out, errw := run("apply", writeTestFile(t, "access.yaml", c.text)); code != term.ExitDone || out != c.stdout || !strings.Contains(errw, c.stderr) {
+		if code, out, errw := run("apply", writeTestFile(t, "access.yaml", c.text)); code != clierr.ExitDone || out != c.stdout || !strings.Contains(errw, c.stderr) {
 			t.Errorf("%s: exit %d: %q %q", c.text, code, out, errw)
 		}
 	}
@@ -81,7 +81,7 @@ func TestApplyKeepsPipedOutputOfOlderFiles(t *testing.T) {
 func TestApplyComparesOnceMore(t *testing.T) {
 	file := writeTestFile(t, "access.yaml", "version: 2\nusers: {bob: {budget: 2}}\n")
 	key := bus.RandomPublicKey()
-	for budget, want := range map[int]int{2: term.ExitDone, 3: term.ExitFailed} {
+	for budget, want := range map[int]int{2: clierr.ExitDone, 3: clierr.ExitFailed} {
 		var changes atomic.Int32
 		run := newAPIRunner(t, func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Type", "application/json")
@@ -122,7 +122,7 @@ func TestApplyLeavesOneInvite(t *testing.T) {
 		code, out, errw := run("apply", file, "--yes", "--json", "--secrets-out=-")
 		close(withdrawn)
 		staysOpen := want == ""
-		if got := <-withdrawn; got != want || (code == term.ExitDone) != staysOpen || strings.Contains(out, "ubi_1") != staysOpen {
+		if got := <-withdrawn; got != want || (code == clierr.ExitDone) != staysOpen || strings.Contains(out, "ubi_1") != staysOpen {
 			t.Errorf("the other has revision %d: withdrawn %q, exit %d: %q %q", revision, got, code, out, errw)
 		}
 	}

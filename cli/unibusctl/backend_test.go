@@ -18,10 +18,10 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/access"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // The default NATS servers are on the hosts of the API. Their port follows from that
@@ -71,7 +71,7 @@ func newInterruptibleAPIRunner(
 	}
 	return func(args ...string) (int, string, string) {
 		a, out, errw := testApp()
-		a.Now, a.Rand = time.Now, rand.Reader
+		a.Clock, a.Rand = time.Now, rand.Reader
 		if !localfile.Exists(seed) {
 			if _, err := cmdutil.MakeIdentity(a, seed, false); err != nil {
 				t.Fatal(err)
@@ -90,7 +90,7 @@ func TestUsageErrorsPrecedeRequests(t *testing.T) {
 		"room set ops --max-bytes 1TB":           "unibusctl: \"1TB\" is not a valid size",
 		"backup drill none.backup --signer UABC": "unibusctl: --age-identity FILE is missing",
 	} {
-		if code, _, errw := run(strings.Fields(command)...); code != term.ExitUsage || !strings.HasPrefix(errw, want) {
+		if code, _, errw := run(strings.Fields(command)...); code != clierr.ExitUsage || !strings.HasPrefix(errw, want) {
 			t.Errorf("%s: exit %d: %q", command, code, errw)
 		}
 	}
@@ -109,7 +109,7 @@ func TestCommandsSendNoExtraRequests(t *testing.T) {
 			w.Header().Set("Content-Type", "application/json")
 			_, _ = io.WriteString(w, `{"user": {}, "records": [{"actor": "UA"}]}`)
 		})
-		if code, _, errw := run(strings.Fields(command)...); code != term.ExitDone || strings.Join(asked, " ") != want {
+		if code, _, errw := run(strings.Fields(command)...); code != clierr.ExitDone || strings.Join(asked, " ") != want {
 			t.Errorf("%s: exit %d after %q: %s", command, code, asked, errw)
 		}
 	}
@@ -122,16 +122,16 @@ func TestUnconfirmedChangeExits3(t *testing.T) {
 		`{"what":"revoked alice","revision":9,"expired":[],"verified":false,"waiting":["authcallout-n3"]}`)
 	const wantStderr = "unibusctl: revoked alice: saved, but not confirmed: revision 9, still waiting for authcallout-n3\nTry: repeat unibusctl user revoke to confirm it\n"
 	code, out, errw := run("user", "revoke", "alice", "--yes")
-	if code != term.ExitUnavailable || errw != wantStderr || out != "" {
+	if code != clierr.ExitUnavailable || errw != wantStderr || out != "" {
 		t.Errorf("exit %d: %q %q", code, out, errw)
 	}
 	code, out, errw = run("user", "revoke", "alice", "--yes", "--json")
-	if code != term.ExitUnavailable || errw != wantStderr || !strings.Contains(out,
+	if code != clierr.ExitUnavailable || errw != wantStderr || !strings.Contains(out,
 		`"verified": false`) || !strings.Contains(out, `"revision": 9`) {
 		t.Errorf("with --json: exit %d: %q %q", code, out, errw)
 	}
 	code, out, errw = run("api", "POST", "/v1/users/alice/revoke")
-	if code != term.ExitUnavailable || !strings.Contains(out, `"waiting":["authcallout-n3"]`) || !strings.Contains(errw, "not confirmed") {
+	if code != clierr.ExitUnavailable || !strings.Contains(out, `"waiting":["authcallout-n3"]`) || !strings.Contains(errw, "not confirmed") {
 		t.Errorf("api: exit %d: %q %q", code, out, errw)
 	}
 	for _, tt := range []struct{ command, missing, next string }{
@@ -144,7 +144,7 @@ func TestUnconfirmedChangeExits3(t *testing.T) {
 			body = fmt.Sprintf(`{"what":"x","revision":9,"expired":[],"verified":false,"servers":"2/3","unproven":[%q]}`, tt.missing)
 		}
 		code, _, errw := newStaticAPIRunner(t, http.StatusAccepted, "application/json", body)(strings.Fields(tt.command)...)
-		if code != term.ExitUnavailable || !strings.Contains(errw, tt.missing) || !strings.HasSuffix(errw, "\nTry: "+tt.next+"\n") {
+		if code != clierr.ExitUnavailable || !strings.Contains(errw, tt.missing) || !strings.HasSuffix(errw, "\nTry: "+tt.next+"\n") {
 			t.Errorf("%s, %q: exit %d: %q", tt.command, tt.missing, code, errw)
 		}
 	}
@@ -176,7 +176,7 @@ func TestInterruptedCommandStillPrintsSecret(t *testing.T) {
 				w.Header().Set("Content-Type", "application/json")
 				_, _ = io.WriteString(w, tt.answer)
 			})
-			if code, out, errw := run(strings.Fields(tt.args)...); (code != term.ExitInterrupted && tt.late) || !strings.Contains(out+errw,
+			if code, out, errw := run(strings.Fields(tt.args)...); (code != clierr.ExitInterrupted && tt.late) || !strings.Contains(out+errw,
 				tt.wantOutput) {
 				t.Errorf("exit %d: %q %q", code, out, errw)
 			}
@@ -192,7 +192,7 @@ func TestOutDashPrintsOnlySecret(t *testing.T) {
 		"hook create alerts --name disk --out -", "hook renew alerts disk --out -",
 		"hook renew alerts disk --out - --json",
 	} {
-		if code, out, errw := run(strings.Fields(line)...); code != term.ExitDone || out != "ubh_2\n" || !strings.Contains(errw,
+		if code, out, errw := run(strings.Fields(line)...); code != clierr.ExitDone || out != "ubh_2\n" || !strings.Contains(errw,
 			"hook disk of room alerts") {
 			t.Errorf("%s: exit %d: %q %q", line, code, out, errw)
 		}
@@ -259,7 +259,7 @@ func TestFailedApplyStillPrintsSecrets(t *testing.T) {
 	}
 	code, out, errw := run("apply", file, "--yes", "--json", "--secrets-out=-")
 	var made access.ApplyResult
-	if err := json.Unmarshal([]byte(out), &made); err != nil || code != term.ExitFailed || !made.Applied || len(made.Steps) != 1 ||
+	if err := json.Unmarshal([]byte(out), &made); err != nil || code != clierr.ExitFailed || !made.Applied || len(made.Steps) != 1 ||
 		len(made.Joins) != 1 || !strings.Contains(made.Joins[0].Join, "ubi_1") || !strings.Contains(errw, "1 change was made") {
 		t.Errorf("exit %d, %v: %q %q", code, err, out, errw)
 	}
@@ -279,9 +279,9 @@ func TestApplyRetriesUnconfirmedRevoke(t *testing.T) {
 		code       int
 		wantOutput string
 	}{
-		"proven by the second": {[]string{`{"verified":false}`, `{"verified":true}`}, 2, term.ExitDone, ""},
-		"never proven":         {[]string{`{"verified":false}`}, 2, term.ExitUnavailable, "revoke dave\nTry: unibusctl user revoke dave\n"},
-		"answers are lost":     {[]string{lost, lost, lost, `{"verified":false}`}, 4, term.ExitUnavailable, "\nTry: unibusctl user revoke dave\n"}, // the client tries three times
+		"proven by the second": {[]string{`{"verified":false}`, `{"verified":true}`}, 2, clierr.ExitDone, ""},
+		"never proven":         {[]string{`{"verified":false}`}, 2, clierr.ExitUnavailable, "revoke dave\nTry: unibusctl user revoke dave\n"},
+		"answers are lost":     {[]string{lost, lost, lost, `{"verified":false}`}, 4, clierr.ExitUnavailable, "\nTry: unibusctl user revoke dave\n"}, // the client tries three times
 	} {
 		revokes := 0
 		run := newAPIRunner(t, func(w http.ResponseWriter, r *http.Request) {
@@ -344,7 +344,7 @@ func TestApplyReplacesALostSecret(t *testing.T) {
 	if err := os.WriteFile(file, []byte("users: {zoe: {}}\nrooms: {alerts: {durable: true, hooks: {backup: {}}}}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if code, out, errw := run("apply", file, "--yes", "--secrets-out=-"); code != term.ExitDone || !strings.Contains(out,
+	if code, out, errw := run("apply", file, "--yes", "--secrets-out=-"); code != clierr.ExitDone || !strings.Contains(out,
 		"ubh_2") || !strings.Contains(out, "- withdraw the invite of zoe") || !strings.Contains(out, "ubi_2") {
 		t.Errorf("exit %d: %q %q", code, out, errw)
 	}

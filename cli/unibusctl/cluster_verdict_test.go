@@ -22,7 +22,7 @@ func TestOneVerdict(t *testing.T) {
 		env := map[string]string{"UNIBUS_API_URL": strings.Join(c.Reach.API, ","), "UNIBUS_CA": c.Reach.CA, "UNIBUS_IDENTITY": c.SeedFile}
 		env["UNIBUS_TIMEOUT"] = c.Reach.Timeout.String()
 		run := func(a *cmdutil.App, want int, args ...string) {
-			a.Getenv, a.Now, a.Rand = func(name string) string { return env[name] }, time.Now, rand.Reader
+			a.Env, a.Clock, a.Rand = func(name string) string { return env[name] }, time.Now, rand.Reader
 			if code := runCommandLine(t.Context(), a, args); code != want {
 				t.Errorf("%s exits with %d, want %d", args, code, want)
 			}

@@ -11,11 +11,11 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/cmd/roomcmd"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // completionTimeout is how long completion in a shell waits for names, even if the cluster
@@ -35,7 +35,7 @@ func completeNames(ctx context.Context, a *cmdutil.App, command, placeholder str
 
 	room, _ := bus.ParseRoomID(strings.Join(before, " ")) // empty unless the only preceding argument is a room ID
 	var query func(ctx context.Context, b cmdutil.Backend) ([]string, error)
-	group, verb, _ := strings.Cut(strings.TrimPrefix(command, term.Program+" "), " ")
+	group, verb, _ := strings.Cut(strings.TrimPrefix(command, dialog.Program+" "), " ")
 
 	// Some cases find the names themselves. The others set a query, which runs below.
 	switch {

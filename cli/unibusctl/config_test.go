@@ -65,7 +65,7 @@ func (f *configFixture) mustRun(code int, args ...string) string {
 	var stdout, stderr bytes.Buffer
 	a := &cmdutil.App{
 		In: strings.NewReader(""), Out: term.NewScreen(&stdout), Err: term.NewScreen(&stderr),
-		Getenv: func(string) string { return "" }, Now: time.Now, Rand: rand.Reader,
+		Env: func(string) string { return "" }, Clock: time.Now, Rand: rand.Reader,
 	}
 	if got := runCommandLine(f.t.Context(), a, args); got != code {
 		f.t.Fatalf("unibusctl %s: exit %d, want %d\n%s%s", strings.Join(args, " "), got, code, &stdout, &stderr)

@@ -13,7 +13,8 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/docs"
 )
 
@@ -83,7 +84,7 @@ func commandsIn(line string) (commands [][]string) {
 	var words []string
 	end := func() {
 		for i, w := range words {
-			if w == term.Program {
+			if w == dialog.Program {
 				commands = append(commands, words[i+1:])
 			}
 			if !commandPrefixPattern.MatchString(w) {
@@ -132,9 +133,9 @@ func parseErrorFor(words []string, partial bool) (why string) {
 			c.Action = func(got *cli.Context) error {
 				switch n := got.NArg(); {
 				case n < needed:
-					return term.Usagef("%s is missing", c.ArgsUsage)
+					return clierr.Usagef("%s is missing", c.ArgsUsage)
 				case most >= 0 && n > most:
-					return term.Usagef("too many arguments for %q", c.ArgsUsage)
+					return clierr.Usagef("too many arguments for %q", c.ArgsUsage)
 				}
 				return nil
 			}
@@ -258,7 +259,7 @@ func checkGuide(t *testing.T, name, file string) {
 	page, err := docs.Guides.ReadFile(file)
 	title, _, _ := strings.Cut(strings.TrimPrefix(string(page), "# "), "\n")
 	a, out, errw := testApp()
-	if code := runCommandLine(t.Context(), a, []string{"help", name}); err != nil || code != term.ExitDone || !strings.HasPrefix(out.String(), title+"\n=") {
+	if code := runCommandLine(t.Context(), a, []string{"help", name}); err != nil || code != clierr.ExitDone || !strings.HasPrefix(out.String(), title+"\n=") {
 		t.Errorf("help %s does not print %s (%v), but: %.60s%s", name, file, err, out, errw)
 	}
 }

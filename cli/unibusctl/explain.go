@@ -11,9 +11,10 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -25,7 +26,7 @@ var roomSubjectPattern = regexp.MustCompile(`^(?:room|feed)\.([a-z0-9-]+)\.`)
 // explainError replaces a vague server error, or a hint that does not fit the command, with a more specific one. The
 // exit code stays the same. If no cause is found, it returns err.
 func explainError(ctx context.Context, a *cmdutil.App, err error) error {
-	if usage := new(term.UsageError); errors.As(err, &usage) {
+	if usage := new(clierr.UsageError); errors.As(err, &usage) {
 		return explainUsage(a, usage, err)
 	}
 	busErr := new(bus.Error)
@@ -57,7 +58,7 @@ func explainError(ctx context.Context, a *cmdutil.App, err error) error {
 	case reason == bus.ReasonInvalidRoomID && isSubjectOfAccount(a):
 		return bus.E(busErr.Code, "%w", err).
 			WithHint("this command only works with rooms. For NATS subjects, set up the nats CLI: unibusctl account context --help")
-	case reason == bus.ReasonInvalidRoomID && a.Command == term.Program+" consumer delete" && len(a.Args) > 0 && strings.Contains(a.Args[0], "/"):
+	case reason == bus.ReasonInvalidRoomID && a.Command == dialog.Program+" consumer delete" && len(a.Args) > 0 && strings.Contains(a.Args[0], "/"):
 		return bus.E(busErr.Code, "%s looks like a stream in an application account, but this command only deletes consumers of rooms", wording.Quote(a.Args[0])).
 			WithHint("delete the consumer with the nats CLI. To set that up: unibusctl account context --help")
 	case reason == bus.ReasonRoomArchived && busErr.Hint == "":
@@ -82,23 +83,23 @@ func explainError(ctx context.Context, a *cmdutil.App, err error) error {
 // isSubjectOfAccount reports whether the first argument looks like a NATS subject instead of a room, in a command that
 // the nats CLI also has.
 func isSubjectOfAccount(a *cmdutil.App) bool {
-	command := strings.TrimPrefix(a.Command, term.Program+" ")
+	command := strings.TrimPrefix(a.Command, dialog.Program+" ")
 	return slices.Contains([]string{"room pub", "room sub", "request", "reply"}, command) && len(a.Args) > 0 && strings.ContainsAny(a.Args[0], ".*>")
 }
 
 // explainUsage improves the usage error of a command line that would be valid for nats or kubectl, or that confuses two
 // commands. It returns err if it has nothing to add.
-func explainUsage(a *cmdutil.App, usage *term.UsageError, err error) error {
+func explainUsage(a *cmdutil.App, usage *clierr.UsageError, err error) error {
 	withExplanation := func(why, next string) error {
-		return &term.UsageError{Problem: usage.Problem + ": " + why, Next: next}
+		return &clierr.UsageError{Problem: usage.Problem + ": " + why, Next: next}
 	}
-	isMissing := func(name string) bool { return usage.Kind == term.MissingArgument && usage.Name == name }
+	isMissing := func(name string) bool { return usage.Kind == clierr.MissingArgument && usage.Name == name }
 
-	switch command := strings.TrimPrefix(a.Command, term.Program+" "); {
-	case usage.Kind == term.MissingProfile && a.Settings.Profile.Name == "" && !a.HasIdentity() && a.Settings.OpsSeed == "":
+	switch command := strings.TrimPrefix(a.Command, dialog.Program+" "); {
+	case usage.Kind == clierr.MissingProfile && a.Settings.Profile.Name == "" && !a.HasIdentity() && a.Settings.OpsSeed == "":
 		return cmdutil.ExplainMissingProfile(a, usage)
-	case command == "room pub" && len(a.Args) == 3 && isTopic(a.Args[1]) && usage.Kind == term.UnquotedText:
-		return &term.UsageError{
+	case command == "room pub" && len(a.Args) == 3 && isTopic(a.Args[1]) && usage.Kind == clierr.UnquotedText:
+		return &clierr.UsageError{
 			Problem: usage.Problem + ", or name a topic with --topic",
 			Next:    bus.Command("unibusctl pub %s --topic %s %s", a.Args[0], a.Args[1], a.Args[2]),
 		}
@@ -115,12 +116,12 @@ func explainUsage(a *cmdutil.App, usage *term.UsageError, err error) error {
 		return withExplanation("'room add' adds a member; to create a room, use 'room create'", bus.Command("unibusctl room create %s", a.Args[0]))
 	case command == "room get" && isMissing("NAME"):
 		return withExplanation("'room get' downloads a file; to see a room's details, use 'room show'", bus.Command("unibusctl room show %s", a.Args[0]))
-	case command == "room list" && len(a.Args) == 1 && usage.Kind == term.ExtraArgument:
-		return &term.UsageError{Problem: usage.Problem, Next: bus.Command("unibusctl room show %s", a.Args[0])}
+	case command == "room list" && len(a.Args) == 1 && usage.Kind == clierr.ExtraArgument:
+		return &clierr.UsageError{Problem: usage.Problem, Next: bus.Command("unibusctl room show %s", a.Args[0])}
 	case command == "room members" && len(a.Args) > 1:
 		return withExplanation("'room members' only lists a room's members; room add and room remove change them", "unibusctl room --help")
-	case command == "invite" && usage.Kind == term.UnknownCommand:
-		return &term.UsageError{Problem: usage.Problem, Next: "unibusctl invite create --help"}
+	case command == "invite" && usage.Kind == clierr.UnknownCommand:
+		return &clierr.UsageError{Problem: usage.Problem, Next: "unibusctl invite create --help"}
 	case command == "user add" && isMissing("--sign-pub"):
 		return withExplanation("'user add' registers an existing public key. If there is no key yet, create an invite for a person or a login "+
 			"token for an application",
@@ -155,7 +156,7 @@ func explainRefusedKey(ctx context.Context, a *cmdutil.App) *bus.Error {
 	defer api.Close()
 
 	conn, err := client.Dial(ctx, client.DialConfig{
-		URLs: nodes.SplitURLs(a.Settings.NATSURL), CAFile: a.Settings.CA, Identity: id, Name: term.Program, API: api, Once: true,
+		URLs: nodes.SplitURLs(a.Settings.NATSURL), CAFile: a.Settings.CA, Identity: id, Name: dialog.Program, API: api, Once: true,
 	})
 	if err == nil {
 		conn.Close()
@@ -199,7 +200,7 @@ func quorumError(v nodes.Verdict) *bus.Error {
 // the room can't be looked up.
 func durableHint(ctx context.Context, a *cmdutil.App, room string) string {
 	switch {
-	case a.Command == term.Program+" room create": // the room doesn't exist yet
+	case a.Command == dialog.Program+" room create": // the room doesn't exist yet
 		return "the same command with --durable"
 	case room == "" && len(a.Args) > 0:
 		room = a.Args[0]
@@ -213,7 +214,7 @@ func durableHint(ctx context.Context, a *cmdutil.App, room string) string {
 		return ""
 	case r.Encrypted:
 		return "an encrypted room cannot become durable, but its members can move to a new one: unibusctl room move --help"
-	case strings.HasPrefix(a.Command, term.Program+" queue "): // a queue needs a job room
+	case strings.HasPrefix(a.Command, dialog.Program+" queue "): // a queue needs a job room
 		return bus.Command("unibusctl room set %s --durable --jobs", room)
 	}
 	return bus.Command("unibusctl room set %s --durable", room)

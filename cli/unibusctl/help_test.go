@@ -9,6 +9,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdtest"
 	"unibus.internal/cli/unibusctl/internal/guide"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -23,7 +24,7 @@ func helpScreens(t *testing.T) map[string]string {
 	walk = func(path []string, c *cli.Command) {
 		a, out, errw := testApp()
 		a.Out = term.NewTerminalScreen(out, 80)
-		if code := runCommandLine(t.Context(), a, append(slices.Clone(path), "--help")); code != term.ExitDone {
+		if code := runCommandLine(t.Context(), a, append(slices.Clone(path), "--help")); code != clierr.ExitDone {
 			t.Fatalf("%s --help: exit %d: %s", path, code, errw)
 		}
 		screens[strings.Join(path, " ")] = out.String()
@@ -175,7 +176,7 @@ func TestFilesOfOtherCommandsGetAHint(t *testing.T) {
 		"import missing.conf":     "Try: unibusctl migrate plan missing.conf\n",
 	} {
 		a, _, errw := testApp()
-		if code := runCommandLine(t.Context(), a, strings.Fields(line)); code != term.ExitFailed || !strings.HasSuffix(errw.String(), want) {
+		if code := runCommandLine(t.Context(), a, strings.Fields(line)); code != clierr.ExitFailed || !strings.HasSuffix(errw.String(), want) {
 			t.Errorf("%s: exit %d, want %q in: %s", line, code, want, errw)
 		}
 	}
@@ -235,7 +236,7 @@ func TestWrongGuessesGetAHint(t *testing.T) {
 	} {
 		a, out, errw := testApp()
 		if code := runCommandLine(t.Context(), a,
-			strings.Fields(line)); code != term.ExitUsage || out.Len() > 0 || !strings.Contains(errw.String(), want) {
+			strings.Fields(line)); code != clierr.ExitUsage || out.Len() > 0 || !strings.Contains(errw.String(), want) {
 			t.Errorf("%s: exit %d, want %q in: %s", line, code, want, errw)
 		}
 	}

@@ -15,7 +15,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 )
 
 // forEachMessage calls see for each user-visible text: the string literals of all programs, and the lines of alert rules
@@ -77,7 +77,7 @@ func forEachHelpText(see func(where, text string)) {
 		}
 	}
 	a, _, _ := testApp()
-	walk(term.Program, rootCommand(a))
+	walk(dialog.Program, rootCommand(a))
 }
 
 var (
@@ -98,7 +98,7 @@ func TestHintsCanBeFollowed(t *testing.T) {
 
 	checked := 0
 	check := func(where, text string) {
-		for _, command := range strings.Split(text, term.Program+" ")[1:] {
+		for _, command := range strings.Split(text, dialog.Program+" ")[1:] {
 			if end := hintEndPattern.FindStringIndex(command); end != nil {
 				command = command[:end[0]]
 			}

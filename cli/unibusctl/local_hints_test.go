@@ -7,9 +7,9 @@ import (
 	"strings"
 	"testing"
 
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // No command that the nodes, status, check, refill or doctor suggest needs systemd or the directories of a deployed node
@@ -72,7 +72,7 @@ func TestInventoryCommandsKeepTheirHints(t *testing.T) {
 		}
 	}
 	for _, command := range []string{"account add ci", "cluster refill n1", "cluster gate", "pki renew"} {
-		if _, code, stderr := l.run(env, command); code != term.ExitUsage || !strings.Contains(stderr, "is for another") {
+		if _, code, stderr := l.run(env, command); code != clierr.ExitUsage || !strings.Contains(stderr, "is for another") {
 			t.Errorf("%s: exit %d: %s", command, code, stderr)
 		}
 	}

@@ -44,7 +44,7 @@ func main() {
 
 	a := &cmdutil.App{
 		In: os.Stdin, Out: term.NewScreen(os.Stdout), Err: term.NewScreen(os.Stderr),
-		Getenv: os.Getenv, Now: time.Now, Version: version, Rand: rand.Reader, Environ: os.Environ(),
+		Env: os.Getenv, Clock: time.Now, Version: version, Rand: rand.Reader, Environ: os.Environ(),
 	}
 
 	ctx, endLogins := remote.ShareLogins(ctx) // all calls to a node share one ssh connection

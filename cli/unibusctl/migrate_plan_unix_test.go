@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 )
 
 // An interrupt ends a plan in the middle of reading. The included pipe holds it there.
@@ -25,14 +25,14 @@ func TestInterruptEndsPlan(t *testing.T) {
 	defer interrupt()
 	code := make(chan int)
 	a, _, _ := testApp()
-	a.Now = time.Now
+	a.Clock = time.Now
 	go func() { code <- runCommandLine(ctx, a, []string{"migrate", "plan", conf}) }()
 	writer, err := os.OpenFile(pipe, os.O_WRONLY, 0) // returns when the plan reads
 	if err != nil {
 		t.Fatal(err)
 	}
 	interrupt()
-	if got := <-code; got != term.ExitInterrupted {
+	if got := <-code; got != clierr.ExitInterrupted {
 		t.Errorf("exit code %d", got)
 	}
 	if err := errors.Join(os.Remove(pipe), writer.Close()); err != nil {

@@ -16,9 +16,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // inventoryUse says how a command comes by its inventory.
@@ -170,7 +170,7 @@ func (l laptop) getenv(env map[string]string) func(string) string {
 
 func (l laptop) run(env map[string]string, line string) (a *cmdutil.App, code int, stderr string) {
 	a, _, errw := testApp()
-	a.Getenv, a.Now, a.Rand = l.getenv(env), time.Now, rand.Reader
+	a.Env, a.Clock, a.Rand = l.getenv(env), time.Now, rand.Reader
 	code = runCommandLine(l.t.Context(), a, strings.Fields(line))
 	return a, code, errw.String()
 }
@@ -230,7 +230,7 @@ func TestCommandsPickTheSameCluster(t *testing.T) {
 			logins := l.takeCalls()
 			if want == refused {
 				namesBoth := strings.Contains(stderr, "profile staging is for the cluster at 127.0.1.1:2") && strings.Contains(stderr, "127.0.0.1:2")
-				if code != term.ExitUsage || !namesBoth || logins != "" {
+				if code != clierr.ExitUsage || !namesBoth || logins != "" {
 					t.Errorf("%s in %+v: exit %d after the logins %q: %s", name, mix, code, logins, stderr)
 				}
 				return
@@ -260,7 +260,7 @@ func TestInventoryFromAPipe(t *testing.T) {
 		must(w.Write(must(os.ReadFile(l.path("prod/nodes.env")))(t)))(t)
 		_ = w.Close()
 		_, code, stderr := l.run(nil, fmt.Sprintf("deploy status --profile %s --inventory /dev/fd/%d", profile, r.Fd()))
-		if logins := l.takeCalls(); strings.Contains(logins, "root@prod1") != wantsLogin || (code == term.ExitUsage) == wantsLogin {
+		if logins := l.takeCalls(); strings.Contains(logins, "root@prod1") != wantsLogin || (code == clierr.ExitUsage) == wantsLogin {
 			t.Errorf("profile %s: exit %d after the logins %q: %s", profile, code, logins, stderr)
 		}
 	}

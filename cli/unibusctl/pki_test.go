@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/join"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
@@ -62,7 +63,7 @@ func (f *pkiFixture) run(args ...string) (code int, out, errs string) {
 	var stdout, stderr bytes.Buffer
 	a := &cmdutil.App{
 		In: strings.NewReader(""), Out: term.NewScreen(&stdout), Err: term.NewScreen(&stderr),
-		Getenv: func(string) string { return "" }, Now: func() time.Time { return f.now }, Rand: rand.Reader,
+		Env: func(string) string { return "" }, Clock: func() time.Time { return f.now }, Rand: rand.Reader,
 	}
 	code = runCommandLine(f.t.Context(), a, append([]string{"pki"}, args...))
 	return code, stdout.String(), stderr.String()
@@ -221,11 +222,11 @@ func TestPKIStatusInterrupted(t *testing.T) {
 	}()
 	a := &cmdutil.App{
 		In: strings.NewReader(""), Out: term.NewScreen(new(bytes.Buffer)),
-		Err: term.NewScreen(new(bytes.Buffer)), Getenv: func(string) string { return "" },
-		Now: func() time.Time { return l.now }, Rand: rand.Reader,
+		Err: term.NewScreen(new(bytes.Buffer)), Env: func(string) string { return "" },
+		Clock: func() time.Time { return l.now }, Rand: rand.Reader,
 	}
-	if code := runCommandLine(ctx, a, []string{"pki", "status", "--connect", silent.Addr().String()}); code != term.ExitInterrupted {
-		t.Errorf("exit %d, want %d", code, term.ExitInterrupted)
+	if code := runCommandLine(ctx, a, []string{"pki", "status", "--connect", silent.Addr().String()}); code != clierr.ExitInterrupted {
+		t.Errorf("exit %d, want %d", code, clierr.ExitInterrupted)
 	}
 }
 
@@ -239,9 +240,9 @@ func TestPinnedCATrustsNothingElse(t *testing.T) {
 	both := filepath.Join(t.TempDir(), "both.crt")
 	l.write(both, append(ca[:len(ca):len(ca)], must(os.ReadFile(other.dir.CACert(pki.ClientCA)))(t)...), 0o644)
 	pin := join.Fingerprint(l.cert(l.dir.CACert(pki.ClientCA)))
-	for file, want := range map[string]int{l.dir.CACert(pki.ClientCA): term.ExitDone, both: term.ExitFailed} {
+	for file, want := range map[string]int{l.dir.CACert(pki.ClientCA): clierr.ExitDone, both: clierr.ExitFailed} {
 		a, out, errw := testApp()
-		a.Getenv = func(name string) string { return map[string]string{"HOME": t.TempDir()}[name] }
+		a.Env = func(name string) string { return map[string]string{"HOME": t.TempDir()}[name] }
 		code := runCommandLine(t.Context(), a, []string{
 			"join", "https://127.0.0.1:1", "ubi_0123456789abcdef_abcdefghijklmnopqrstuvwxyz234567", "--ca", file, "--ca-pin", pin, "--out", filepath.Join(t.TempDir(), "k.nk"), "--dry-run",
 		})

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -162,9 +163,9 @@ func TestEveryHintKeepsTheProfile(t *testing.T) {
 			text = strings.ReplaceAll(text, `"`, "") // these quotes are YAML's, and not part of the message
 		}
 
-		parts := strings.Split(a.CompleteCommands(text), term.Program+" ")
+		parts := strings.Split(a.CompleteCommands(text), dialog.Program+" ")
 		for i, command := range parts[1:] {
-			lead := strings.Join(parts[:i+1], term.Program+" ")
+			lead := strings.Join(parts[:i+1], dialog.Program+" ")
 			switch {
 			case strings.HasPrefix(command, "--profile prod "):
 				completed++

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 )
 
 // outputOf runs a command line, and returns what it prints on stdout and stderr.
@@ -26,7 +26,7 @@ func TestRemovedSpellingsAreUsageErrors(t *testing.T) {
 	} {
 		a, out, errw := testApp()
 		code := runCommandLine(t.Context(), a, strings.Fields(line))
-		if code != term.ExitUsage || out.Len() > 0 || parseErrorFor(strings.Fields(line), false) == "" {
+		if code != clierr.ExitUsage || out.Len() > 0 || parseErrorFor(strings.Fields(line), false) == "" {
 			t.Errorf("%s: exit %d: %s%s", line, code, out, errw)
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 )
 
 // A webhook's secrets are in the files that --out names, and not in the output.
@@ -23,7 +23,7 @@ func TestSavedHookSecretIsNotPrinted(t *testing.T) {
 		for _, line := range []string{"create", "create --json", "renew", "renew --json"} {
 			file := filepath.Join(t.TempDir(), "hook")
 			code, out, errw := run(append(strings.Fields("hook "+line), "alerts", "disk", "--out", file)...)
-			if code != term.ExitDone || !strings.Contains(out, "/hooks") || strings.Contains(out+errw, secret) || strings.Contains(out+errw, signingSecret) {
+			if code != clierr.ExitDone || !strings.Contains(out, "/hooks") || strings.Contains(out+errw, secret) || strings.Contains(out+errw, signingSecret) {
 				t.Errorf("%s, signed: %s: exit %d: %q %q", line, isSigned, code, out, errw)
 			}
 			if saved, _ := os.ReadFile(file + ".signing"); (string(saved) == signingSecret+"\n") != (isSigned == "true") {
@@ -51,11 +51,11 @@ func TestApplyPrintsNoSecretIntoALog(t *testing.T) {
 		file := writeTestFile(t, "access.yaml", text)
 		for _, format := range []string{"--json=false", "--json"} {
 			code, out, errw := run("apply", file, "--prune=1", "--yes", format)
-			if code != term.ExitFailed || changes.Load() > 0 || !strings.Contains(errw, "--secrets-out FILE") {
+			if code != clierr.ExitFailed || changes.Load() > 0 || !strings.Contains(errw, "--secrets-out FILE") {
 				t.Errorf("%s: exit %d after %d changes: %q %q", text, code, changes.Load(), out, errw)
 			}
 		}
-		if code, out, errw := run("apply", file, "--prune=1"); code != term.ExitDone {
+		if code, out, errw := run("apply", file, "--prune=1"); code != clierr.ExitDone {
 			t.Errorf("%s: the plan: exit %d: %q %q", text, code, out, errw)
 		}
 	}

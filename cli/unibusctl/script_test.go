@@ -14,11 +14,12 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 )
 
 func TestMain(m *testing.M) {
-	testscript.Main(m, map[string]func(){term.Program: main})
+	testscript.Main(m, map[string]func(){dialog.Program: main})
 }
 
 // TestScripts runs every testdata/script/*.txtar. In the scripts, unibusctl is a
@@ -51,7 +52,7 @@ func TestHangup(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer silent.Close() //nolint:errcheck // nothing was sent
-	cmd := exec.CommandContext(t.Context(), term.Program, "join", "https://"+silent.Addr().String(),
+	cmd := exec.CommandContext(t.Context(), dialog.Program, "join", "https://"+silent.Addr().String(),
 		"ubi_0123456789abcdef_abcdefghijklmnopqrstuvwxyz234567", "--ca-pin", strings.Repeat("0", 64))
 	cmd.Env = []string{"HOME=" + t.TempDir()}
 	if err := cmd.Start(); err != nil {
@@ -66,7 +67,7 @@ func TestHangup(t *testing.T) {
 	for range 2 {
 		_ = cmd.Process.Signal(syscall.SIGHUP) // it may have ended after the first
 	}
-	if err := cmd.Wait(); cmd.ProcessState.ExitCode() != term.ExitInterrupted {
+	if err := cmd.Wait(); cmd.ProcessState.ExitCode() != clierr.ExitInterrupted {
 		t.Error(err)
 	}
 }

@@ -10,7 +10,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/setting"
 )
 
@@ -48,7 +48,7 @@ type secretTrial struct {
 func (s secretTrial) run(checksArguments bool, words ...string) (isReached bool) {
 	s.t.Helper()
 	a, out, errw := testApp()
-	a.Now, a.Getenv = time.Now, func(name string) string { return s.env[name] }
+	a.Clock, a.Env = time.Now, func(name string) string { return s.env[name] }
 	commands := slices.DeleteFunc(allCommands(a), func(c *cli.Command) bool { return c.Name != s.path[0] })
 	leaf := commands[0]
 	for _, name := range s.path[1:] {
@@ -163,14 +163,14 @@ func TestNoArgumentPrintsASecret(t *testing.T) {
 
 // No command sees a secret in a variable, other than the invite of join.
 func TestNoVariablePrintsASecret(t *testing.T) {
-	names := append(setting.Names(term.Program), "NATS_URL", "NATS_CA", "NATS_TIMEOUT")
+	names := append(setting.Names(dialog.Program), "NATS_URL", "NATS_CA", "NATS_TIMEOUT")
 	for _, name := range slices.DeleteFunc(names, func(name string) bool { return name == "UNIBUS_INVITE" }) {
 		for _, secret := range canarySecrets {
 			if name == "UNIBUS_CREDENTIAL" && strings.HasPrefix(secret, "ubc_") {
 				continue // a credential belongs here; credential.txtar tests its errors
 			}
 			a, out, errw := testApp()
-			a.Getenv = func(n string) string { return map[string]string{name: secret}[n] }
+			a.Env = func(n string) string { return map[string]string{name: secret}[n] }
 			runCommandLine(t.Context(), a, []string{"env", "--json"})
 			if text := out.String() + errw.String() + a.Getenv(name); strings.Contains(strings.ToLower(text), canary) {
 				t.Errorf("%s: %s", name, text)

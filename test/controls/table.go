@@ -671,7 +671,7 @@ var core = []Control{
 	},
 	{
 		"deploy-check", "the nodes get a configuration that fails at the next restart",
-		[]Edit{{"cli/unibusctl/internal/ops/deploy/deploy.go", "case term.Critical:", "case -1:"}},
+		[]Edit{{"cli/unibusctl/internal/ops/deploy/deploy.go", "case diag.Critical:", "case -1:"}},
 		[]Test{{Dir: "test/nodes", Name: "TestDeployPlanted", WantMessage: "an expired certificate: exit 3, want 1"}},
 	},
 	{
@@ -732,7 +732,7 @@ var core = []Control{
 	{
 		"printable-output", "a member's text controls the operator's terminal",
 		[]Edit{
-			{"cli/unibusctl/internal/term/screen.go", "if !strings.ContainsFunc(s, needsSanitizing) {", "if true {"},
+			{"internal/wording/printable.go", "if !strings.ContainsFunc(s, needsSanitizing) {", "if true {"},
 			before("cli/unibusctl/internal/term/screen.go", "var b strings.Builder\n\tb.Grow(len(doc))", "return string(doc)"),
 		},
 		[]Test{{Dir: "cli/unibusctl/internal/term", Name: "TestUntrustedTextCannotControlTerminal"}},

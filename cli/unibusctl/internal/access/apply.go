@@ -11,7 +11,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/wording"
@@ -107,7 +108,7 @@ type appliedJoin struct {
 
 // applier is one run of Apply.
 type applier struct {
-	*term.Console
+	dialog.Console
 	ApplyOptions
 	cluster              Cluster
 	file                 File
@@ -129,7 +130,7 @@ type applier struct {
 // Apply prints the steps that would bring the cluster to the state that f describes, and runs them if --yes was given. If a
 // step fails, Apply plans again from the current state, up to maxApplyAttempts times. It succeeds only if a last comparison
 // finds nothing left to do.
-func Apply(ctx context.Context, con *term.Console, cluster Cluster, f File, o ApplyOptions) error {
+func Apply(ctx context.Context, con dialog.Console, cluster Cluster, f File, o ApplyOptions) error {
 	a := &applier{
 		Console: con, ApplyOptions: o, cluster: cluster, file: f, rooms: append([]bus.RoomID{}, slices.Sorted(maps.Keys(f.Rooms))...),
 		result: ApplyResult{Steps: []appliedStep{}, Joins: []appliedJoin{}, Hooks: []appliedHook{}, Invites: []appliedInvite{}},
@@ -142,12 +143,12 @@ func Apply(ctx context.Context, con *term.Console, cluster Cluster, f File, o Ap
 		return err
 	}
 
-	if a.Yes && !a.Check && plan.Obstacle == nil {
+	if a.Invoked().Yes && !a.Check && plan.Obstacle == nil {
 		plan.Obstacle = a.checkSecretsHaveDestination(plan)
 	}
 
 	// Only print the plan for --check, without --yes, or if it can't be applied (Refusal or Obstacle says why).
-	if a.Check || !a.Yes || plan.Refusal != nil || plan.Obstacle != nil {
+	if a.Check || !a.Invoked().Yes || plan.Refusal != nil || plan.Obstacle != nil {
 		return a.printPlan(plan)
 	}
 
@@ -208,14 +209,14 @@ func isWorthRetrying(err error) bool {
 // printLine prints one line of text output. With --json it prints nothing, because the same data is printed as one object at
 // the end.
 func (a *applier) printLine(format string, args ...any) error {
-	if a.JSON {
+	if a.Invoked().JSON {
 		return nil
 	}
 	return a.Printf(format, args...)
 }
 
 func (a *applier) printJSON() error {
-	if !a.JSON {
+	if !a.Invoked().JSON {
 		return nil
 	}
 	return a.Print(a.result, nil)
@@ -276,13 +277,13 @@ const maxListedLeftAlone = 20
 // printLeftAlone lists what exists in the cluster but not in the file: first the steps that --prune would add, and then
 // what even --prune wouldn't touch.
 func (a *applier) printLeftAlone() {
-	if a.JSON {
+	if a.Invoked().JSON {
 		return
 	}
 
 	if steps := a.result.LeftAlone; len(steps) > 0 {
 		a.Infof("left alone, because the file doesn't list it; --prune would:")
-		if !a.Verbose {
+		if !a.Invoked().Verbose {
 			steps = steps[:min(len(steps), maxListedLeftAlone)]
 		}
 		for _, step := range steps {
@@ -315,7 +316,7 @@ func (a *applier) recordNotes(p Plan) {
 
 	for _, note := range newNotes {
 		note = a.CompleteCommands(note)
-		if !a.JSON {
+		if !a.Invoked().JSON {
 			a.Infof("%s", note)
 		}
 	}
@@ -360,7 +361,7 @@ func (a *applier) printPlan(p Plan) error {
 	switch {
 	case p.Refusal != nil:
 		return p.Refusal
-	case p.Obstacle != nil && a.Yes && !a.Check:
+	case p.Obstacle != nil && a.Invoked().Yes && !a.Check:
 		blockedErr := *p.Obstacle
 		blockedErr.Msg = nothingChanged + blockedErr.Msg
 		return &blockedErr
@@ -377,9 +378,9 @@ func (a *applier) printPlan(p Plan) error {
 		a.Infof("applying this file with --yes would be refused: %v", p.Obstacle)
 		return bus.E(bus.Conflict, "%s needed", wording.CountAre(len(p.Steps), "change")).WithHint("%s", bus.ShellLiteral(p.Obstacle.Hint))
 	case a.Check && a.Prune:
-		return bus.E(bus.Conflict, "%s needed", wording.CountAre(len(p.Steps), "change")).WithHint("unibusctl apply %s --prune --yes", a.Args)
+		return bus.E(bus.Conflict, "%s needed", wording.CountAre(len(p.Steps), "change")).WithHint("unibusctl apply %s --prune --yes", a.Invoked().Args)
 	case a.Check:
-		return bus.E(bus.Conflict, "%s needed", wording.CountAre(len(p.Steps), "change")).WithHint("unibusctl apply %s --yes", a.Args)
+		return bus.E(bus.Conflict, "%s needed", wording.CountAre(len(p.Steps), "change")).WithHint("unibusctl apply %s --yes", a.Invoked().Args)
 	case p.Obstacle != nil:
 		a.Infof("nothing was changed, and --yes would be refused: %v", p.Obstacle)
 		if p.Obstacle.Code != bus.Forbidden { // the mistake is in the file, not in the caller's permissions
@@ -526,7 +527,7 @@ func (a *applier) reportStep(s Step, outcome StepResult) error {
 
 // applyStep runs one step with its own timeout. Canceling parent does not interrupt the step.
 func (a *applier) applyStep(parent context.Context, s Step) (StepResult, error) {
-	ctx, cancel := a.WithTimeout(context.WithoutCancel(parent), term.ChangeTimeout)
+	ctx, cancel := a.WithTimeout(context.WithoutCancel(parent), dialog.ChangeTimeout)
 	defer cancel()
 	return s.Do(ctx, a.cluster)
 }
@@ -582,7 +583,7 @@ func (a *applier) unconfirmedError() error {
 		switch {
 		case s.ConfirmCommand == "": // no command can confirm this step
 		case a.Direct: // keep --direct in the suggested command
-			commands = append(commands, strings.Replace(s.ConfirmCommand, term.Program, term.Program+" --direct", 1))
+			commands = append(commands, strings.Replace(s.ConfirmCommand, dialog.Program, dialog.Program+" --direct", 1))
 		default:
 			commands = append(commands, s.ConfirmCommand)
 		}
@@ -632,7 +633,7 @@ func (a *applier) reportSuccess(ctx context.Context) error {
 
 	a.PrintNote(a.AfterWrite(ctx)) // AfterWrite returns a closing note, if there is one
 	if unresolvedErr != nil {
-		return &term.OutcomeError{Err: unresolvedErr}
+		return &clierr.OutcomeError{Err: unresolvedErr}
 	}
 	return nil
 }

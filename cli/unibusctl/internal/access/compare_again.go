@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/wording"
 )
@@ -96,7 +96,7 @@ func (a *applier) withdrawDuplicateInvites(ctx context.Context, s State) error {
 			continue
 		}
 
-		stepCtx, cancel := a.WithTimeout(context.WithoutCancel(ctx), term.ChangeTimeout)
+		stepCtx, cancel := a.WithTimeout(context.WithoutCancel(ctx), dialog.ChangeTimeout)
 		_, _, err := a.cluster.WithdrawInvite(stepCtx, invite.ID)
 		cancel()
 		if err != nil {

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 // This file prints the steps of a plan. A terminal gets all that is known about each step. A pipe gets a short form,
@@ -35,13 +35,13 @@ func (a *applier) appendAndPrintStep(s Step) error {
 		Changes: s.Changes, Irreversible: s.Irreversible, Remarks: s.Remarks, Effects: s.Effects,
 	})
 
-	effectLines := s.describeEffects(a.Verbose)
+	effectLines := s.describeEffects(a.Invoked().Verbose)
 	if a.IsPretty() { // a terminal
 		return a.printLines(s.fullForm(effectLines))
 	}
 
 	// The short form, on stdout.
-	if !a.JSON {
+	if !a.Invoked().JSON {
 		if err := a.printLines(s.pipeForm(a.pipesOnlyDescriptions())); err != nil {
 			return err
 		}
@@ -50,7 +50,7 @@ func (a *applier) appendAndPrintStep(s Step) error {
 	// The rest, on stderr.
 	fullFormSaysMore := len(effectLines) > 0 || s.Irreversible
 	switch {
-	case a.Verbose, fullFormSaysMore && !a.JSON:
+	case a.Invoked().Verbose, fullFormSaysMore && !a.Invoked().JSON:
 		for _, line := range s.fullForm(effectLines) {
 			// Infof drops the indent, so mark a detail line with a bar. Otherwise "- PATTERN" would look like a step.
 			if rest, isDetail := strings.CutPrefix(line, detailIndent); isDetail {
@@ -58,7 +58,7 @@ func (a *applier) appendAndPrintStep(s Step) error {
 			}
 			a.Infof("%s", line)
 		}
-	case !a.JSON && a.pipesOnlyDescriptions():
+	case !a.Invoked().JSON && a.pipesOnlyDescriptions():
 		a.printStepExtras(s)
 	}
 	return nil
@@ -92,7 +92,7 @@ func (s Step) sign() string {
 // pipeForm returns the lines that describe the step if stdout is a pipe: a sign and the description, a mark if the step
 // widens access, and the details. descriptionOnly leaves out the mark and the details.
 func (s Step) pipeForm(descriptionOnly bool) []string {
-	line := s.sign() + term.OneLine(s.Description)
+	line := s.sign() + wording.OneLine(s.Description)
 	if descriptionOnly {
 		return []string{line}
 	}
@@ -110,7 +110,7 @@ func (s Step) fullForm(effectLines []string) []string {
 		sign = "~ "
 	}
 
-	line := sign + term.OneLine(cmp.Or(s.summary, s.Description))
+	line := sign + wording.OneLine(cmp.Or(s.summary, s.Description))
 	if s.Widens {
 		line += "  " + wideningMark
 	}
@@ -131,7 +131,7 @@ func (s Step) narrows() bool {
 
 func indent(lines []string) (indented []string) {
 	for _, line := range lines {
-		indented = append(indented, detailIndent+term.OneLine(line))
+		indented = append(indented, detailIndent+wording.OneLine(line))
 	}
 	return indented
 }

@@ -18,7 +18,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 // File is a parsed access file, the YAML document that declares a cluster's users, rooms and memberships. Omitting a line from
@@ -221,7 +221,7 @@ func parse(r io.Reader, root *yaml.Node) (f File, err error) {
 	decoder := yaml.NewDecoder(bytes.NewReader(text))
 	decoder.KnownFields(true)
 	if err := decoder.Decode(&f); err != nil && !errors.Is(err, io.EOF) {
-		return f, bus.E(bus.Invalid, "nothing was changed: %w", term.ExplainSyntax(string(text), explainTypeError(fixErrorLine(err))))
+		return f, bus.E(bus.Invalid, "nothing was changed: %w", wording.ExplainSyntax(string(text), explainTypeError(fixErrorLine(err))))
 	}
 
 	var next yaml.Node
@@ -229,7 +229,7 @@ func parse(r io.Reader, root *yaml.Node) (f File, err error) {
 	case err == nil:
 		return f, bus.E(bus.Invalid, "nothing was changed: the file has more than one document: the second begins at line %d", next.Line)
 	case !errors.Is(err, io.EOF):
-		return f, bus.E(bus.Invalid, "nothing was changed: %w", term.ExplainSyntax(string(text), fixErrorLine(err)))
+		return f, bus.E(bus.Invalid, "nothing was changed: %w", wording.ExplainSyntax(string(text), fixErrorLine(err)))
 	}
 
 	// Decoding hides some mistakes, such as empty values, so look for those in the YAML tree.

@@ -12,7 +12,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 // This file names the mistakes in an access file that the YAML library accepts, or describes in the terms of Go.
@@ -85,7 +85,7 @@ func suggestField(field, goType string) string {
 			}
 		}
 
-		if suggestion := term.DidYouMean(strings.ToLower(field), names); suggestion != "" {
+		if suggestion := wording.DidYouMean(strings.ToLower(field), names); suggestion != "" {
 			return suggestion
 		}
 		return fmt.Sprintf(": %s has %s", noun, strings.Join(names, ", "))
@@ -102,7 +102,7 @@ func suggestName[K ~string, V any](name K, known map[K]V) string {
 	for _, k := range slices.Sorted(maps.Keys(known)) {
 		names = append(names, string(k))
 	}
-	return term.DidYouMean(string(name), names)
+	return wording.DidYouMean(string(name), names)
 }
 
 func (p *planner) suggestRoom(roomID bus.RoomID) string { return suggestName(roomID, p.rooms) }

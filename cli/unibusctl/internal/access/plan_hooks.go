@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
 	rules "unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/hook"
+	"unibus.internal/internal/wording"
 )
 
 // planHooks plans the webhooks of one room, from the room's entry want in the access file. It creates those that the
@@ -111,7 +111,7 @@ func (p *planner) parseHook(name bus.HookName, entry Hook) (request bus.NewHook,
 
 	_, templateErr := hook.Parse(request.Template)
 	if templateErr != nil {
-		templateErr = term.ExplainSyntax(request.Template, templateErr)
+		templateErr = wording.ExplainSyntax(request.Template, templateErr)
 	}
 	return request, expiry, cmp.Or(err, request.Validate(), templateErr)
 }

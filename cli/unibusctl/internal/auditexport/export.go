@@ -19,8 +19,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/localfile"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -48,7 +48,7 @@ type Exporter struct {
 }
 
 // Open opens or creates an export file. It blocks while another process is writing the file.
-func Open(ctx context.Context, c *term.Console, path string) (*Exporter, error) {
+func Open(ctx context.Context, c dialog.Reporter, path string) (*Exporter, error) {
 	// Reject a device such as /dev/stdout, because the file with the export's position would be created next to it, in
 	// /dev.
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
@@ -71,7 +71,7 @@ func Open(ctx context.Context, c *term.Console, path string) (*Exporter, error) 
 
 // OpenStream returns an Exporter that writes to out and keeps its position in the file named cursor. If cursor is
 // empty, it starts at the oldest message and creates no file. After a crash, the last messages may be repeated.
-func OpenStream(ctx context.Context, c *term.Console, out io.Writer, cursor string) (*Exporter, error) {
+func OpenStream(ctx context.Context, c dialog.Reporter, out io.Writer, cursor string) (*Exporter, error) {
 	e := &Exporter{path: "stdout", out: out}
 	if cursor != "" {
 		if err := e.lockCursor(ctx, c, cursor); err != nil {
@@ -84,7 +84,7 @@ func OpenStream(ctx context.Context, c *term.Console, out io.Writer, cursor stri
 
 // lockCursor opens the named cursor file, waits for an exclusive lock on it, and loads the cursor. It tells the user if
 // it has to wait.
-func (e *Exporter) lockCursor(ctx context.Context, c *term.Console, name string) (err error) {
+func (e *Exporter) lockCursor(ctx context.Context, c dialog.Reporter, name string) (err error) {
 	if e.cursorFile, err = os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o600); err != nil {
 		return writeError(e.path, err)
 	}
@@ -203,13 +203,13 @@ func (e *Exporter) appendToFile(lines []byte) error {
 const (
 	// pollInterval is the time between polls for new messages, and retryInterval the delay after an error.
 	pollInterval, retryInterval = time.Second, 5 * time.Second
-	requestTimeout              = term.ReadTimeout
+	requestTimeout              = dialog.ReadTimeout
 )
 
 // Follow exports the existing audit log and then polls for new messages, until ctx is canceled. It retries after
 // temporary errors, and logs each one once. If once is set, it instead returns at the first error or after the last
 // existing message, with a bus.Conflict error if the audit log was replaced.
-func (e *Exporter) Follow(ctx context.Context, c *term.Console, fetch Source, once bool) error {
+func (e *Exporter) Follow(ctx context.Context, c dialog.Reporter, fetch Source, once bool) error {
 	for lastWarning := ""; ; {
 		more, err := e.exportBatch(ctx, c, fetch)
 		mayRetry := !once && (bus.CodeOf(err) == bus.Unavailable || bus.CodeOf(err) == bus.Conflict)
@@ -252,7 +252,7 @@ func (e *Exporter) Follow(ctx context.Context, c *term.Console, fetch Source, on
 // exportBatch fetches the audit log's next messages (blocks) after e.lastSeq, and appends them to the export. It
 // reports whether more may follow. It warns about gaps, and starts again from the beginning if the cluster's audit log
 // was replaced.
-func (e *Exporter) exportBatch(ctx context.Context, c *term.Console, fetch Source) (more bool, err error) {
+func (e *Exporter) exportBatch(ctx context.Context, c dialog.Reporter, fetch Source) (more bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*requestTimeout)
 	defer cancel()
 
@@ -351,7 +351,7 @@ func (e *Exporter) wasLogReplaced(overlap bus.AuditBlocks) bool {
 
 // warnOfChainGaps warns if the responding server omitted audit blocks, for example because its disk is corrupt. Gaps in
 // sequence numbers are normal, so it checks each block's link to its predecessor instead.
-func (e *Exporter) warnOfChainGaps(c *term.Console, blocks []bus.AuditBlock) {
+func (e *Exporter) warnOfChainGaps(c dialog.Reporter, blocks []bus.AuditBlock) {
 	if e.lastSeqByWriter == nil {
 		e.lastSeqByWriter = map[string]uint64{}
 	}

@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -199,7 +198,7 @@ func renewInviteCommand(i bus.InviteInfo) string {
 func DescribeToken(t bus.LoginTokenInfo) string {
 	name, target := "", "the rooms"
 	if t.Name != "" {
-		name = " (" + term.Printable(t.Name) + ")"
+		name = " (" + wording.Printable(t.Name) + ")"
 	}
 	if t.Account != "" {
 		target = "account " + string(t.Account)

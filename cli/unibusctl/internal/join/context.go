@@ -11,8 +11,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/localfile"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -56,7 +56,7 @@ func (n *NATSContext) SetPrefixesFor(u bus.UserInfo, grants ...bus.GrantInfo) {
 // changed. It recognizes the contexts for oldKey by their inbox prefix. In each, it sets the inbox and JetStream
 // prefixes for newKey, and keeps all other fields. The old key is revoked, so the contexts work again as soon as their
 // key file holds the new one.
-func RotateContexts(con *term.Console, oldKey, newKey bus.UserKey) (names []string, err error) {
+func RotateContexts(con Console, oldKey, newKey bus.UserKey) (names []string, err error) {
 	dir, err := natsConfigDir(con.Getenv)
 	if err != nil {
 		return nil, err
@@ -91,7 +91,7 @@ func RotateContexts(con *term.Console, oldKey, newKey bus.UserKey) (names []stri
 // owner says whom the context is for, such as "alice". If name is empty, the context is named "unibus-alice", with a
 // server address appended if another cluster's context has that name. It becomes the CLI's default if makeDefault is
 // set, or if there is no default yet.
-func (n NATSContext) Write(con *term.Console, owner, name string, makeDefault bool) (contextName, path string, err error) {
+func (n NATSContext) Write(con Console, owner, name string, makeDefault bool) (contextName, path string, err error) {
 	n.Description = "unibus: " + owner
 
 	// Make the paths of the key file and the CA file absolute, so that the context works from any directory.
@@ -102,7 +102,7 @@ func (n NATSContext) Write(con *term.Console, owner, name string, makeDefault bo
 			continue
 		}
 		if con.IsStdin(*filePath) {
-			return "", "", term.Usagef("a nats context stores file names, so its key and CA can't be read from stdin (-)")
+			return "", "", clierr.Usagef("a nats context stores file names, so its key and CA can't be read from stdin (-)")
 		}
 		if *filePath, err = filepath.Abs(*filePath); err != nil {
 			return "", "", err
@@ -147,7 +147,7 @@ func (n NATSContext) Write(con *term.Console, owner, name string, makeDefault bo
 // ForAccount returns a copy of n's connection settings that logs in to the account of grant, and the label to pass to
 // Write. The label is chosen so that it doesn't replace another user's context, or one that `unibusctl user context`
 // writes.
-func (n NATSContext) ForAccount(con *term.Console, user bus.Handle, grant bus.GrantInfo) (_ NATSContext, label string) {
+func (n NATSContext) ForAccount(con Console, user bus.Handle, grant bus.GrantInfo) (_ NATSContext, label string) {
 	// With an nkey, the token field names the account to log in to.
 	n = NATSContext{URL: n.URL, CA: n.CA, NKey: n.NKey, Token: grant.Account.NATSAccount(), InboxPrefix: grant.InboxPrefix()}
 
@@ -163,7 +163,7 @@ func (n NATSContext) ForAccount(con *term.Console, user bus.Handle, grant bus.Gr
 
 // wouldChangeUser reports whether saving n as the nats CLI context unibus-<label> would replace another user's context:
 // one for the same cluster, but with a different key file. It returns false if it can't tell.
-func (n NATSContext) wouldChangeUser(con *term.Console, label string) bool {
+func (n NATSContext) wouldChangeUser(con Console, label string) bool {
 	dir, err := natsConfigDir(con.Getenv)
 	if err != nil {
 		return false
@@ -205,7 +205,7 @@ var nonAlphanumericPattern = regexp.MustCompile(`[^A-Za-z0-9]+`)
 // ParseContextName returns s if it is a valid name for a nats CLI context, and a usage error otherwise.
 func ParseContextName(s string) (string, error) {
 	if !contextNamePattern.MatchString(s) {
-		return "", term.Usagef("invalid context name %s: use only letters, digits, underscores and dashes", wording.Quote(s))
+		return "", clierr.Usagef("invalid context name %s: use only letters, digits, underscores and dashes", wording.Quote(s))
 	}
 	return s, nil
 }

@@ -25,16 +25,16 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/sig"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/sys"
 )
 
 // Session is one run of unibusctl join. All input is validated before the methods that take a context change anything.
 type Session struct {
-	*term.Console
+	Console
 	URLs, NATSURL     string // comma-separated URLs
 	GuessedNATSURL    bool   // NATSURL is derived from URLs
 	Token             string // the invite (see ParseInvite); empty for single sign-on
@@ -56,7 +56,7 @@ var invitePattern = regexp.MustCompile(`^ubi_[0-9a-f]{16}_[a-z2-7]{32}$`)
 func ParseInvite(s string) (string, error) {
 	s = strings.ToLower(strings.TrimSpace(s))
 	if !invitePattern.MatchString(s) {
-		return "", &term.UsageError{
+		return "", &clierr.UsageError{
 			Problem: "the invite is incomplete or mistyped: it must be ubi_, 16 hex digits, _ and 32 letters or digits",
 			Next:    "copy the whole command again, as one line",
 		}
@@ -97,7 +97,7 @@ func (s *Session) FindProfile(name, keyFile string) error {
 	}
 	profile := client.Profile{Name: filepath.Base(dir), Dir: dir, Identity: filepath.Join(dir, "identity.nk"), Invite: inviteID}
 	if keyFile == "-" || s.IsStdin(keyFile) {
-		return term.Usagef("a profile stores the path of your key file, so that path cannot be - (stdin or stdout)")
+		return clierr.Usagef("a profile stores the path of your key file, so that path cannot be - (stdin or stdout)")
 	}
 	if keyFile != "" {
 		if keyFile, err = filepath.Abs(keyFile); err != nil {
@@ -118,7 +118,7 @@ func (s *Session) FindProfile(name, keyFile string) error {
 		profile.Invite = inviteID
 	case err == nil && existing.Invite != inviteID:
 		return bus.E(bus.Conflict, "cannot save the connection settings under this name: profile %s is there already",
-			profile.Name).WithHint("%s ... --profile NAME, with another name", bus.ShellLiteral(s.Command))
+			profile.Name).WithHint("%s ... --profile NAME, with another name", bus.ShellLiteral(s.Invoked().Command))
 	case err == nil: // resume an interrupted join with the same invite
 		profile = existing
 		if keyFile != "" && keyFile != profile.Identity {
@@ -157,11 +157,11 @@ func (s *Session) ResolveCA() error {
 	// Without a fingerprint, a valid CA file is required.
 	if fingerprint == "" {
 		if s.CA == "" {
-			return &term.UsageError{
+			return &clierr.UsageError{
 				Problem: "no CA certificate is configured, so the server can't be verified: set --ca FILE, or --ca-pin HEX with the " +
 					"fingerprint from your invite",
 				Next: "ask the person who invited you for the whole command",
-				Kind: term.MissingProfile,
+				Kind: clierr.MissingProfile,
 			}
 		}
 
@@ -176,7 +176,7 @@ func (s *Session) ResolveCA() error {
 
 	// A fingerprint was given. Any CA file must match it.
 	if raw, err := hex.DecodeString(fingerprint); err != nil || len(raw) != sha256.Size {
-		return term.Usagef("--ca-pin is not a SHA-256 fingerprint in hex")
+		return clierr.Usagef("--ca-pin is not a SHA-256 fingerprint in hex")
 	}
 	if s.CA != "" && !containsOnlyCert(s.CA, fingerprint) {
 		return bus.E(bus.Invalid, "file %s is not the CA with the fingerprint %s, or contains other certificates too",

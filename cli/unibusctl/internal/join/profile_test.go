@@ -12,7 +12,7 @@ import (
 func newTestJoin(t *testing.T, profile string) *Session {
 	t.Helper()
 	env := map[string]string{"XDG_CONFIG_HOME": t.TempDir()}
-	s := &Session{Console: &term.Console{Getenv: func(name string) string { return env[name] }}, Token: "ubi_0123456789abcdef_secret"}
+	s := &Session{Console: &term.Console{Env: func(name string) string { return env[name] }}, Token: "ubi_0123456789abcdef_secret"}
 	if err := s.FindProfile(profile, ""); err != nil {
 		t.Fatal(err)
 	}

@@ -25,9 +25,10 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/procgroup"
 	"unibus.internal/internal/wording"
 )
 
@@ -61,7 +62,7 @@ func (s *Session) FindSSOProfile(name, keyFile string) error {
 	}
 	profile := client.Profile{Name: filepath.Base(dir), Dir: dir, Identity: filepath.Join(dir, "identity.nk")}
 	if keyFile == "-" || s.IsStdin(keyFile) {
-		return term.Usagef("a profile stores the path of your key file, so that path cannot be - (stdin or stdout)")
+		return clierr.Usagef("a profile stores the path of your key file, so that path cannot be - (stdin or stdout)")
 	}
 	if keyFile != "" {
 		if profile.Identity, err = filepath.Abs(keyFile); err != nil {
@@ -73,7 +74,7 @@ func (s *Session) FindSSOProfile(name, keyFile string) error {
 	switch existing, err := client.OpenProfile(s.Getenv, dir); {
 	case err == nil && !sharesURL(existing.APIURLs, urls):
 		return bus.E(bus.Conflict, "cannot save the connection settings under this name: profile %s is there already, for another cluster",
-			profile.Name).WithHint("%s ... --profile NAME, with another name", bus.ShellLiteral(s.Command))
+			profile.Name).WithHint("%s ... --profile NAME, with another name", bus.ShellLiteral(s.Invoked().Command))
 	case err == nil:
 		profile = existing
 	case bus.CodeOf(err) != bus.NotFound:
@@ -200,14 +201,14 @@ func (s *Session) waitForRedirect(ctx context.Context, page string, callbacks <-
 	case response := <-callbacks:
 		return response, nil
 	case <-ctx.Done():
-		return nil, bus.E(bus.Unavailable, "stopped waiting because the sign-in wasn't completed in the browser").WithHint("%s", bus.ShellLiteral(s.Command))
+		return nil, bus.E(bus.Unavailable, "stopped waiting because the sign-in wasn't completed in the browser").WithHint("%s", bus.ShellLiteral(s.Invoked().Command))
 	}
 }
 
 // readPastedRedirects reads redirect URLs that the user pastes, and sends the parameters of those with the expected
 // state to callbacks. It stops after one that has an authorization code.
 func (s *Session) readPastedRedirects(ctx context.Context, state string, callbacks chan<- url.Values) {
-	for lines := bufio.NewScanner(s.In); lines.Scan() && ctx.Err() == nil; {
+	for lines := bufio.NewScanner(s.RawStdin()); lines.Scan() && ctx.Err() == nil; {
 		u, err := url.Parse(strings.TrimSpace(lines.Text()))
 		if err != nil || u.Query().Get("state") != state {
 			if strings.TrimSpace(lines.Text()) != "" {
@@ -230,7 +231,7 @@ func (s *Session) readPastedRedirects(ctx context.Context, state string, callbac
 func (s *Session) checkRedirect(response url.Values, p client.Provider) error {
 	if issuer := response.Get("iss"); issuer != "" && issuer != p.Issuer {
 		return bus.E(bus.Unauthenticated, "the sign-in response came from an identity provider other than the configured one: %.100q",
-			issuer).WithHint("%s", bus.ShellLiteral(s.Command))
+			issuer).WithHint("%s", bus.ShellLiteral(s.Invoked().Command))
 	}
 	if response.Get("code") != "" {
 		return nil
@@ -245,9 +246,9 @@ func (s *Session) checkRedirect(response url.Values, p client.Provider) error {
 		return rejection.WithHint("ask an admin to allow the authorization code flow for the client %s at the identity provider", p.ClientID)
 	case "access_denied":
 		return rejection.WithHint("%s; if it fails again, ask an admin to assign your account to the client at the identity provider",
-			bus.ShellLiteral(s.Command))
+			bus.ShellLiteral(s.Invoked().Command))
 	}
-	return rejection.WithHint("%s; if it refuses again, ask an admin", bus.ShellLiteral(s.Command))
+	return rejection.WithHint("%s; if it refuses again, ask an admin", bus.ShellLiteral(s.Invoked().Command))
 }
 
 // redirectListener receives the OIDC redirect from the browser.
@@ -319,7 +320,7 @@ func (s *Session) openBrowser(ctx context.Context, page string) {
 
 	// The browser must keep running after unibusctl exits or is interrupted.
 	browser := exec.CommandContext(context.WithoutCancel(ctx), command[0], append(command[1:], page)...)
-	term.SetProcessGroup(browser)
+	procgroup.Detach(browser)
 	if err := browser.Start(); err != nil {
 		s.Infof("could not open a browser: %v", err)
 		return
@@ -343,7 +344,7 @@ func (s *Session) SignIn(ctx context.Context, api *client.Client, auth Authoriza
 	if e := new(bus.Error); errors.As(err, &e) && e.Code == bus.Unauthenticated && e.Hint == "" { // an error with a hint already explains itself
 		return r, bus.E(bus.Unauthenticated, "the cluster rejected the token from your identity provider").
 			WithHint("%s; if it fails again, ask an admin to run unibusctl sso test, or journalctl -u unibus-membership",
-				bus.ShellLiteral(s.Command))
+				bus.ShellLiteral(s.Invoked().Command))
 	}
 
 	if err == nil {

@@ -17,7 +17,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/diag"
 )
 
 // This file implements unibusctl sso test: a real sign-in, whose tokens the nodes verify without registering anybody.
@@ -43,12 +43,12 @@ type SSOReport struct {
 
 // SSOFinding is one mistake in the settings of unibus or of the provider, and its fix.
 type SSOFinding struct {
-	Severity term.Severity `json:"severity"`
+	Severity diag.Severity `json:"severity"`
 	Problem  string        `json:"problem"`
 	Fix      string        `json:"fix"`
 }
 
-func (r *SSOReport) addFixAndProblem(severity term.Severity, fix, format string, args ...any) {
+func (r *SSOReport) addFixAndProblem(severity diag.Severity, fix, format string, args ...any) {
 	r.Findings = append(r.Findings, SSOFinding{severity, fmt.Sprintf(format, args...), fix})
 }
 
@@ -107,7 +107,7 @@ func (s *Session) inspectOnAllNodes(
 		result, nodeErr := s.inspect(ctx, node, settings, tokens, nonce)
 		if nodeErr != nil {
 			err = cmp.Or(err, nodeErr)
-			report.addFixAndProblem(term.Warning, "repeat the test when unibusctl status shows that all nodes are healthy and upgraded",
+			report.addFixAndProblem(diag.Warning, "repeat the test when unibusctl status shows that all nodes are healthy and upgraded",
 				"%s was not tested: %v", node.URL, nodeErr)
 			continue
 		}
@@ -128,7 +128,7 @@ func (s *Session) inspectOnAllNodes(
 		return best, bestNode, err
 	}
 	for _, rejection := range distinctRejections {
-		report.addFixAndProblem(term.Critical, fixForRejection(rejection), "%s: %s", strings.Join(rejectedBy[rejection.Rejected], ", "), rejection.Rejected)
+		report.addFixAndProblem(diag.Critical, fixForRejection(rejection), "%s: %s", strings.Join(rejectedBy[rejection.Rejected], ", "), rejection.Rejected)
 	}
 	return best, bestNode, nil
 }
@@ -141,7 +141,7 @@ func (s *Session) inspectOnAllNodes(
 func (s *Session) checkRefresh(ctx context.Context, report *SSOReport, node Node, settings bus.SSOSettings, auth Authorization, beforeRefresh inspection) {
 	const disableRefreshAdvice = "take lasts out of the section sso, so that access lasts until the next sign-in"
 	if auth.tokens.Refresh == "" {
-		report.addFixAndProblem(term.Critical, "allow the scope offline_access and refresh tokens for the client; some providers also need "+
+		report.addFixAndProblem(diag.Critical, "allow the scope offline_access and refresh tokens for the client; some providers also need "+
 			"params: prompt=consent. Or "+disableRefreshAdvice, "the provider gives no refresh token, so access would end after lasts")
 		return
 	}
@@ -155,13 +155,13 @@ func (s *Session) checkRefresh(ctx context.Context, report *SSOReport, node Node
 
 	switch {
 	case bus.CodeOf(err) == bus.Unavailable:
-		report.addFixAndProblem(term.Critical, "repeat the test", "the refresh was not tested: %v", err)
+		report.addFixAndProblem(diag.Critical, "repeat the test", "the refresh was not tested: %v", err)
 	case err != nil:
-		report.addFixAndProblem(term.Critical, "allow the refresh token grant for the client, or "+disableRefreshAdvice, "a refresh fails: %v", err)
+		report.addFixAndProblem(diag.Critical, "allow the refresh token grant for the client, or "+disableRefreshAdvice, "a refresh fails: %v", err)
 	case afterRefresh.Rejected != "":
-		report.addFixAndProblem(term.Critical, disableRefreshAdvice, "a refreshed token is rejected: %s", afterRefresh.Rejected)
+		report.addFixAndProblem(diag.Critical, disableRefreshAdvice, "a refreshed token is rejected: %s", afterRefresh.Rejected)
 	case beforeRefresh.HasGroups && !afterRefresh.HasGroups:
-		report.addFixAndProblem(term.Critical, "set userinfo: true, or "+disableRefreshAdvice,
+		report.addFixAndProblem(diag.Critical, "set userinfo: true, or "+disableRefreshAdvice,
 			"a refreshed token has no groups, so users would lose their rooms")
 	default:
 		report.Refresh = true

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/diag"
 )
 
 // This file turns what a node has read from a token into the findings of unibusctl sso test. It does no I/O.
@@ -36,17 +36,17 @@ func (r *SSOReport) diagnose(settings bus.SSOSettings, actual, ifUserinfoOn insp
 	switch {
 	case slices.ContainsFunc(settings.Groups, isUserInGroup): // the groups are fine
 	case actual.HasGroups: // the provider sends groups, but not the configured ones
-		r.addFixAndProblem(term.Critical, r.fixForUnlistedGroups(settings), "none of your groups is listed under groups, so you could not sign in")
+		r.addFixAndProblem(diag.Critical, r.fixForUnlistedGroups(settings), "none of your groups is listed under groups, so you could not sign in")
 	case ifUserinfoOn.HasGroups: // it sends them only at the userinfo endpoint
-		r.addFixAndProblem(term.Critical, "set userinfo: true", "the claim %q is at the userinfo endpoint, and not in the ID token", claim)
+		r.addFixAndProblem(diag.Critical, "set userinfo: true", "the claim %q is at the userinfo endpoint, and not in the ID token", claim)
 	case actual.GroupsUnreadable && (r.Claims["_claim_names"] != nil || r.Claims["hasgroups"] != nil): // these claims say that the provider left the groups out
-		r.addFixAndProblem(term.Critical, "let the provider send only the groups that are assigned to the client, or app roles with claim: roles",
+		r.addFixAndProblem(diag.Critical, "let the provider send only the groups that are assigned to the client, or app roles with claim: roles",
 			"you are in too many groups for the provider to list them in a token")
 	case actual.GroupsUnreadable: // the claim is there, but can't be parsed
-		r.addFixAndProblem(term.Critical, cmp.Or(r.suggestClaim(settings), "set claim to a list of names, one name, or a map with names as keys"),
+		r.addFixAndProblem(diag.Critical, cmp.Or(r.suggestClaim(settings), "set claim to a list of names, one name, or a map with names as keys"),
 			"the claim %q has an unknown form", claim)
 	default:
-		r.addFixAndProblem(term.Critical, cmp.Or(r.suggestClaim(settings),
+		r.addFixAndProblem(diag.Critical, cmp.Or(r.suggestClaim(settings),
 			"test with an account that is in a group. If yours is, add the claim at the provider (a mapper or a scope), or set claim"),
 			"the provider sends no claim %q", claim)
 	}
@@ -54,7 +54,7 @@ func (r *SSOReport) diagnose(settings bus.SSOSettings, actual, ifUserinfoOn insp
 	// Groups from the userinfo endpoint are fetched with the access token. Without at_hash, nothing ties that token to
 	// the ID token.
 	if actual.Userinfo != "" && actual.HasGroups && r.Claims["at_hash"] == nil {
-		r.addFixAndProblem(term.Warning, "put the groups into the ID token, or make sure that all clients of the provider get the same groups",
+		r.addFixAndProblem(diag.Warning, "put the groups into the ID token, or make sure that all clients of the provider get the same groups",
 			"the ID token has no at_hash, so a user may be able to present the groups of another client's access token")
 	}
 
@@ -64,10 +64,10 @@ func (r *SSOReport) diagnose(settings bus.SSOSettings, actual, ifUserinfoOn insp
 	case ifUserinfoOn.Handle != "":
 		// If the groups are only at the userinfo endpoint too, this fix was suggested above, so don't repeat it.
 		if !ifUserinfoOn.HasGroups || actual.HasGroups {
-			r.addFixAndProblem(term.Warning, "set userinfo: true", "your name is at the userinfo endpoint, and not in the ID token")
+			r.addFixAndProblem(diag.Warning, "set userinfo: true", "your name is at the userinfo endpoint, and not in the ID token")
 		}
 	default:
-		r.addFixAndProblem(term.Warning, "add profile or email to scopes, or let users run join with --handle NAME",
+		r.addFixAndProblem(diag.Warning, "add profile or email to scopes, or let users run join with --handle NAME",
 			"the provider sends no name from which a handle can be made")
 	}
 }
@@ -87,9 +87,9 @@ func (r *SSOReport) checkTokenAge(settings bus.SSOSettings, now time.Time) {
 	fix := fmt.Sprintf("add %s to lasts, or correct the clock of the provider or of this machine", bus.BriefDuration(age))
 	switch {
 	case age >= accessDuration:
-		r.addFixAndProblem(term.Critical, fix, problem+"nobody could sign in", bus.BriefDuration(age))
+		r.addFixAndProblem(diag.Critical, fix, problem+"nobody could sign in", bus.BriefDuration(age))
 	case age > max(time.Minute, accessDuration/4):
-		r.addFixAndProblem(term.Warning, fix, problem+"access would last %s", bus.BriefDuration(age), bus.BriefDuration(accessDuration-age))
+		r.addFixAndProblem(diag.Warning, fix, problem+"access would last %s", bus.BriefDuration(age), bus.BriefDuration(accessDuration-age))
 	}
 }
 

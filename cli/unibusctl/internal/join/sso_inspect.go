@@ -7,7 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 )
 
 // inspection is what a node has read from a user's tokens, in its response to POST /v1/sso/test. Rejected is the reason
@@ -24,7 +24,7 @@ type inspection struct {
 // inspect asks a node which username and groups it would read from the provider's tokens under the given single sign-on
 // settings. nonce is empty for refreshed tokens.
 func (s *Session) inspect(ctx context.Context, node Node, settings bus.SSOSettings, tokens client.Tokens, nonce string) (inspection, error) {
-	ctx, cancel := s.WithTimeout(ctx, term.ChangeTimeout)
+	ctx, cancel := s.WithTimeout(ctx, dialog.ChangeTimeout)
 	defer cancel()
 	// The node does not need these fields, and the size of a request is limited.
 	settings.Groups = []bus.SSOGroup{}

@@ -14,6 +14,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -41,7 +42,7 @@ func TestDiagnoseNamesTheFix(t *testing.T) {
 		var r SSOReport
 		x.seen.Handle = "ann"
 		r.diagnose(settings, x.seen, x.withUserinfo)
-		if len(r.Findings) != 1 || r.Findings[0].Severity != term.Critical || !strings.Contains(r.Findings[0].Fix, x.fix) {
+		if len(r.Findings) != 1 || r.Findings[0].Severity != diag.Critical || !strings.Contains(r.Findings[0].Fix, x.fix) {
 			t.Errorf("%+v, want the fix %q", r.Findings, x.fix)
 		}
 	}
@@ -57,7 +58,7 @@ func TestUserinfoWithoutHashIsAWarning(t *testing.T) {
 	for claims, want := range map[string]int{`{}`: 1, `{"at_hash":"x"}`: 0} {
 		var r SSOReport
 		r.diagnose(settings, inspection{Claims: claims, Userinfo: `{}`, Handle: "ann", HasGroups: true, Groups: []string{"oncall"}}, inspection{})
-		if len(r.Findings) != want || (want == 1 && r.Findings[0].Severity != term.Warning) {
+		if len(r.Findings) != want || (want == 1 && r.Findings[0].Severity != diag.Warning) {
 			t.Errorf("%s: %+v", claims, r.Findings)
 		}
 	}
@@ -104,7 +105,7 @@ func TestScopes(t *testing.T) {
 		stdin, paste := io.Pipe()
 		browser := &pastingBrowser{stdin: paste}
 		noBrowser := func(name string) string { return map[string]string{"BROWSER": "true"}[name] }
-		j := &Session{Console: &term.Console{In: stdin, Err: term.NewScreen(browser), Getenv: noBrowser}}
+		j := &Session{Console: &term.Console{In: stdin, Err: term.NewScreen(browser), Env: noBrowser}}
 		auth := Authorization{clientConfig: bus.SSOSettings{Issuer: s.URL, Client: "unibus", Scopes: x.scopes, Claim: x.claim}.ClientConfig()}
 		var err error
 		if auth.provider, err = client.FindProvider(t.Context(), auth.clientConfig); err == nil {

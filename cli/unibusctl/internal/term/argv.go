@@ -2,11 +2,13 @@ package term
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
 
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/internal/wording"
 )
 
@@ -184,13 +186,13 @@ func (l *commandLine) addFlag(word string, rest []string) ([]string, error) {
 
 	arg := "--" + flag.Names()[0]
 	if l.seenFlags[flag] && !isRepeatable(flag) {
-		return nil, Usagef("%s is given twice", arg)
+		return nil, clierr.Usagef("%s is given twice", arg)
 	}
 	l.seenFlags[flag] = true
 
 	if !hasValue && takesValue(flag) {
 		if len(rest) == 0 || isFlag(rest[0]) {
-			return nil, Usagef("%s needs a value (one that starts with a dash is written %s=VALUE)", arg, arg)
+			return nil, clierr.Usagef("%s needs a value (one that starts with a dash is written %s=VALUE)", arg, arg)
 		}
 		value = rest[0]
 		rest = rest[1:]
@@ -229,12 +231,12 @@ func (l *commandLine) findFlag(flagText string) (depth int, flag cli.Flag) {
 func (l *commandLine) validate() error {
 	command := l.selectedCommand()
 	if len(command.Subcommands) > 0 {
-		return Usagef("%s needs a command: %s", l.name(), strings.Join(commandNames(command), ", "))
+		return clierr.Usagef("%s needs a command: %s", l.name(), strings.Join(commandNames(command), ", "))
 	}
 
 	for _, f := range command.Flags {
 		if isRequired(f) && !l.seenFlags[f] {
-			return MissingError("--" + f.Names()[0])
+			return clierr.MissingError("--" + f.Names()[0])
 		}
 	}
 
@@ -248,19 +250,19 @@ func (l *commandLine) validate() error {
 		if l.syntax.PositionalFlags[l.commandPath()] != nil {
 			flagsOnlyHint = ""
 		}
-		return &UsageError{Problem: "unexpected argument " + wording.Quote(l.args[0]) + cmp.Or(l.pasteErrorHint(l.args...), flagsOnlyHint), Kind: ExtraArgument}
+		return &clierr.UsageError{Problem: "unexpected argument " + wording.Quote(l.args[0]) + cmp.Or(l.pasteErrorHint(l.args...), flagsOnlyHint), Kind: clierr.ExtraArgument}
 	}
 
 	// The command got more arguments than it declares. ArgsUsage has one word for each, as in "ROOM TEXT". With "...",
 	// any number is allowed.
 	if maxArgs := len(strings.Fields(command.ArgsUsage)); len(l.args) > maxArgs && !strings.Contains(command.ArgsUsage, "...") {
-		kind := ExtraArgument
+		kind := clierr.ExtraArgument
 		hint := l.pasteErrorHint(l.args...)
 		if hint == "" && strings.Contains(command.ArgsUsage, "TEXT") {
 			hint = ": put TEXT in quotes"
-			kind = UnquotedText
+			kind = clierr.UnquotedText
 		}
-		return &UsageError{Problem: "unexpected argument " + wording.Quote(l.args[maxArgs]) + hint, Kind: kind}
+		return &clierr.UsageError{Problem: "unexpected argument " + wording.Quote(l.args[maxArgs]) + hint, Kind: kind}
 	}
 	return nil
 }
@@ -325,56 +327,15 @@ func (l *commandLine) flagNames() []string {
 	return names
 }
 
-// DidYouMean returns ", did you mean NAME?" for appending to an error, if word could be a typo for one of names.
-// Otherwise it returns "".
-func DidYouMean(word string, names []string) string {
-	if best := FindSimilar(word, names); best != "" {
-		return ", did you mean " + best + "?"
+// Args returns a command's arguments. It returns a usage error unless there is exactly one argument for each of names,
+// which are placeholders such as USER.
+func Args(c *cli.Context, names ...string) ([]string, error) {
+	args := c.Args().Slice()
+	if len(args) < len(names) {
+		return nil, clierr.MissingError(names[len(args)])
 	}
-	return ""
-}
-
-// FindSimilar returns the name that word is most likely a typo for, or "" if none is close enough. It allows about one
-// edit per three characters, and ignores a leading "--" in names.
-func FindSimilar(word string, names []string) string {
-	best := ""
-	maxDistance := 1 + len(word)/3
-	for _, name := range names {
-		if distance := editDistance(word, strings.TrimPrefix(name, "--")); distance <= maxDistance {
-			best = name
-			maxDistance = distance - 1 // a later name must be strictly closer
-		}
+	if len(args) > len(names) {
+		return nil, &clierr.UsageError{Problem: fmt.Sprintf("unexpected argument %q", args[len(names)]), Kind: clierr.ExtraArgument}
 	}
-	return best
-}
-
-// editDistance returns the Levenshtein distance between a and b, except that swapping two adjacent characters counts as
-// one edit.
-func editDistance(a, b string) int {
-	// Keep only the last three rows of the distance matrix.
-	prev2 := []int(nil)
-	prev := make([]int, len(b)+1)
-	row := make([]int, len(b)+1)
-	for j := range prev {
-		prev[j] = j
-	}
-
-	for i := range len(a) {
-		row[0] = i + 1
-		for j := range len(b) {
-			cost := 1
-			if a[i] == b[j] {
-				cost = 0
-			}
-			row[j+1] = min(prev[j]+cost, prev[j+1]+1, row[j]+1) // substitute, delete or insert
-			if i > 0 && j > 0 && a[i] == b[j-1] && a[i-1] == b[j] {
-				row[j+1] = min(row[j+1], prev2[j-1]+1) // swap
-			}
-		}
-
-		prev2 = prev
-		prev = row
-		row = make([]int, len(b)+1)
-	}
-	return prev[len(b)]
+	return args, nil
 }

@@ -11,11 +11,14 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/diag"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 )
 
 func testTree() *cli.Command {
 	return &cli.Command{
-		Name: Program, Flags: []cli.Flag{
+		Name: dialog.Program, Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "json", Aliases: []string{"j"}}, &cli.BoolFlag{Name: "yes", Aliases: []string{"y"}},
 			&cli.StringFlag{Name: "timeout"},
 		},
@@ -82,7 +85,7 @@ func TestInvalidCommandLinesAreUsageErrors(t *testing.T) {
 		"--handle a user add":            `unknown flag "--handle"`,
 	} {
 		_, err := parseLine(testTree(), strings.Fields(line))
-		var usage *UsageError
+		var usage *clierr.UsageError
 		if !errors.As(err, &usage) || usage.Problem != want {
 			t.Errorf("%q: got %v, want %s", line, err, want)
 		}
@@ -140,12 +143,12 @@ func TestExitCodes(t *testing.T) {
 		{errors.New("x"), 1},
 		{bus.E(bus.Conflict, "x"), 1},
 		{bus.E(bus.Internal, "x"), 1},
-		{fmt.Errorf("add: %w", Usagef("x")), 2},
+		{fmt.Errorf("add: %w", clierr.Usagef("x")), 2},
 		{fmt.Errorf("add: %w", bus.E(bus.Unavailable, "x")), 3},
 		{fmt.Errorf("add: %w", context.DeadlineExceeded), 3},
-		{&CheckResult{Code: 2, Line: "CRITICAL"}, 2},
+		{&diag.CheckResult{Code: 2, Line: "CRITICAL"}, 2},
 	} {
-		if got := ExitCode(tt.err); got != tt.want {
+		if got := clierr.ExitCode(tt.err); got != tt.want {
 			t.Errorf("%v: exit %d, want %d", tt.err, got, tt.want)
 		}
 	}

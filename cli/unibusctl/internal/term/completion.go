@@ -8,6 +8,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/internal/wording"
 )
 
@@ -49,7 +50,7 @@ func printCompletions(ctx context.Context, c *Console, root *cli.Command, words 
 	// After "--", the completion flag may really be the end of a user's message text. This error is for that user:
 	// shells ignore it.
 	if slices.Contains(typed, "--") {
-		return Usagef("the command was not run, because its last argument, %s, is reserved for shell tab completion", completionFlag)
+		return clierr.Usagef("the command was not run, because its last argument, %s, is reserved for shell tab completion", completionFlag)
 	}
 
 	// valueFlag is set if the word being completed is a flag's value.
@@ -235,7 +236,7 @@ func (c *Console) CompletionCommand() *cli.Command {
 
 			script, ok := map[string]string{"bash": bashCompletion, "zsh": zshCompletion, "fish": fishCompletion}[arg[0]]
 			if !ok {
-				return Usagef("no completion script for shell %s: choose bash, zsh or fish", wording.Quote(arg[0]))
+				return clierr.Usagef("no completion script for shell %s: choose bash, zsh or fish", wording.Quote(arg[0]))
 			}
 			return c.Out.print(script)
 		},

@@ -12,27 +12,22 @@ import (
 	"time"
 
 	"github.com/urfave/cli/v2"
-)
 
-// Program is the name of the command, as it appears in messages and error hints.
-const Program = "unibusctl"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
+)
 
 // Console connects one run of unibusctl to a terminal or a script. Data goes to Out, and messages for people go to Err.
 // Its methods are safe for concurrent use. Its fields don't change while a command runs.
 type Console struct {
+	dialog.Invocation
+
 	In       io.Reader
 	Out, Err Screen
-	Getenv   func(string) string // looks up environment variables, such as NO_COLOR
-	Now      func() time.Time    // clock for progress and elapsed times
+	Env      func(string) string // looks up environment variables, such as NO_COLOR
+	Clock    func() time.Time    // clock for progress and elapsed times
 
-	JSON    bool          // print data as JSON
-	Verbose bool          // print details at a terminal too
-	Quiet   bool          // print only errors on Err
-	Yes     bool          // skip confirmation prompts
-	NoInput bool          // fail instead of prompting
-	Color   string        // auto, always, never
-	Timeout time.Duration // value of --timeout; 0 means each command's default
-	Version string        // program version; if empty, the version from the build info is used
+	Color string // auto, always, never
 
 	// Syntax has the aliases of commands, and their order in the help.
 	Syntax Syntax
@@ -45,19 +40,8 @@ type Console struct {
 	// USER, and before holds the preceding arguments. It must return quickly, and may be nil.
 	CompleteArg func(ctx context.Context, command, noun string, before []string) []string
 
-	Command     string          // the command as typed, such as "unibusctl user revoke"; for hints
-	Args        []string        // the arguments of Command, without flags
-	Argv        []string        // the whole command line, without the program's name
 	Interrupted <-chan struct{} // closed by SIGINT, SIGTERM and SIGHUP
 
-	// Heading names the cluster and its hosts. It is printed once, before the first plan or confirmation prompt.
-	Heading string
-	// InventoryPath is the path of the cluster's inventory file. Unfinished changes are recorded next to it, unless it
-	// is empty.
-	InventoryPath string
-	// AroundQuestion wraps each confirmation prompt, so that a command can release its lock while ask waits for the
-	// answer. It may be nil.
-	AroundQuestion func(ask func() error) error
 	// FlagsForSuggestion returns the flags to add to a command that a message suggests: before goes after the program's
 	// name, and after goes at the end. It may be nil.
 	FlagsForSuggestion func(Suggestion) (before, after string)
@@ -69,14 +53,24 @@ type Console struct {
 	shownWarnings  []string // see WarnOnce
 }
 
-const (
-	// ReadTimeout is the default timeout of read-only commands. It is long enough to try a third node after two that
-	// hang.
-	ReadTimeout = 12 * time.Second
-	// ChangeTimeout is the default timeout of commands that change state. It allows for one slow node and a retry on a
-	// second.
-	ChangeTimeout = 40 * time.Second
-)
+// Invoked returns the command line and the global flags.
+func (c *Console) Invoked() *dialog.Invocation { return &c.Invocation }
+
+// Now returns the time on c.Clock.
+func (c *Console) Now() time.Time { return c.Clock() }
+
+// Getenv returns the value of an environment variable in c.Env.
+func (c *Console) Getenv(name string) string { return c.Env(name) }
+
+// Clone returns a copy of c whose flags can be changed without affecting c.
+func (c *Console) Clone() dialog.Console { return new(*c) }
+
+// WithoutResults returns a copy of c that discards what is printed on stdout.
+func (c *Console) WithoutResults() dialog.Console {
+	clone := *c
+	clone.Out = NewScreen(io.Discard)
+	return &clone
+}
 
 // WithTimeout returns a context that expires after --timeout, or after limit if that flag is not set.
 func (c *Console) WithTimeout(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
@@ -106,7 +100,7 @@ func (c *Console) Run(ctx context.Context, root *cli.Command, argv []string, bef
 	switch {
 	case len(argv) == 0 && c.QuickStart != "":
 		_ = c.Err.print(c.QuickStart) // a usage error is returned in any case
-		return Usagef("%s needs a command: the most common ones are listed above", root.Name)
+		return clierr.Usagef("%s needs a command: the most common ones are listed above", root.Name)
 	case err != nil:
 		return err
 	case line.help:
@@ -124,7 +118,7 @@ func (c *Console) Run(ctx context.Context, root *cli.Command, argv []string, bef
 // PrintVersion prints the name and the version of the program.
 func (c *Console) PrintVersion() error {
 	v := cmp.Or(c.Version, buildVersion())
-	return c.PrintResult(map[string]string{"version": v}, "%s %s", Program, v)
+	return c.PrintResult(map[string]string{"version": v}, "%s %s", dialog.Program, v)
 }
 
 // runCommand parses the flag values, calls the before hook with the root command's flags, and runs the selected
@@ -163,7 +157,7 @@ func parseFlagValues(ctx context.Context, line *commandLine) ([]*cli.Context, er
 		flagSet.SetOutput(io.Discard)
 		for _, f := range command.Flags {
 			if err := f.Apply(flagSet); err != nil { // an environment variable has an invalid value
-				return nil, Usagef("%v", err)
+				return nil, clierr.Usagef("%v", err)
 			}
 		}
 
@@ -173,7 +167,7 @@ func parseFlagValues(ctx context.Context, line *commandLine) ([]*cli.Context, er
 			words = append(words, line.args...)
 		}
 		if err := flagSet.Parse(words); err != nil {
-			return nil, Usagef("%s", formatFlagError(err))
+			return nil, clierr.Usagef("%s", formatFlagError(err))
 		}
 
 		// Chain each context to that of its parent command.

@@ -7,6 +7,8 @@
 // Scripts depend on the tables, columns and identifiers of piped stdout, so those must not change between releases. Print
 // a friendlier layout only when [Console.IsPretty] reports that stdout is a terminal. A sentence has one wording everywhere.
 //
+// Only the commands import this package. The packages below them take the interfaces of package dialog.
+//
 // Keep cluster logic out of this package: it knows only about unibus's error types. Commands are declared with urfave/cli,
 // but are run by [Console.Run].
 package term

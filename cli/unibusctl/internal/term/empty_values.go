@@ -3,6 +3,8 @@ package term
 import (
 	"slices"
 	"strings"
+
+	"unibus.internal/cli/unibusctl/internal/clierr"
 )
 
 // rejectEmptyValues returns a usage error if a flag or an optional argument is blank, unless Syntax.MayBeEmpty lists it.
@@ -15,7 +17,7 @@ func (l *commandLine) rejectEmptyValues() error {
 
 	for _, word := range slices.Concat(l.flags...) {
 		if flag, value, hasValue := strings.Cut(word, "="); hasValue && isRejected(flag, value) {
-			return Usagef("%s has an empty value: give it one, or omit the flag", flag)
+			return clierr.Usagef("%s has an empty value: give it one, or omit the flag", flag)
 		}
 	}
 
@@ -26,7 +28,7 @@ func (l *commandLine) rejectEmptyValues() error {
 		placeholder := usage[min(i, len(usage)-1)]
 		name := strings.Trim(placeholder, "[].|-") // "[FILE...]" becomes "FILE"
 		if strings.HasPrefix(placeholder, "[") && isRejected(name, value) {
-			return Usagef("the argument %s is empty: give it a value, or omit it", name)
+			return clierr.Usagef("the argument %s is empty: give it a value, or omit it", name)
 		}
 	}
 	return nil

@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"github.com/urfave/cli/v2"
+
+	"unibus.internal/cli/unibusctl/internal/dialog"
 )
 
 const (
@@ -81,7 +83,7 @@ func writeHelp(h *helpWriter, l *commandLine) {
 	}
 	if len(l.path) > 1 {
 		h.WriteString("\n")
-		h.writeWrapped("", "", "Global flags such as --json, --yes and --verbose: "+Program+" help --all")
+		h.writeWrapped("", "", "Global flags such as --json, --yes and --verbose: "+dialog.Program+" help --all")
 	}
 }
 

@@ -9,7 +9,18 @@ import (
 	"strings"
 
 	"github.com/urfave/cli/v2"
+
+	"unibus.internal/cli/unibusctl/internal/clierr"
 )
+
+var exitMeanings = map[int]string{
+	clierr.ExitDone:         "done",
+	clierr.ExitFailed:       "refused or failed",
+	clierr.ExitUsage:        "wrong usage; nothing was done",
+	clierr.ExitUnavailable:  "not ready or not proven: no quorum, no answer in time. The same line again makes sense",
+	clierr.ExitKnowsSecrets: "the user was removed, but knows secrets that still work: replace, end or keep them",
+	clierr.ExitInterrupted:  "interrupted",
+}
 
 // ManualCommand returns the hidden command that prints the unibusctl(1) man page for the packages. The man page and the
 // help use the same command tree, so they always agree.

@@ -5,6 +5,8 @@ import (
 	"unicode"
 
 	"github.com/jedib0t/go-pretty/v6/text"
+
+	"unibus.internal/internal/wording"
 )
 
 // continuationIndent is the prefix of continuation lines.
@@ -15,11 +17,11 @@ const continuationIndent = "  "
 // which keeps its columns aligned.
 func (c *Console) PrintMessage(heading, body string) error {
 	width, _ := c.Out.size()
-	body = strings.Trim(expandTabs(Printable(body)), "\n")
+	body = strings.Trim(expandTabs(wording.Printable(body)), "\n")
 
 	var b strings.Builder
 	if strings.Contains(body, "\n") {
-		wrapLine(&b, OneLine(heading), 0, width)
+		wrapLine(&b, wording.OneLine(heading), 0, width)
 		for line := range strings.SplitSeq(body, "\n") {
 			b.WriteString("\n")
 			if strings.TrimSpace(line) != "" {
@@ -28,7 +30,7 @@ func (c *Console) PrintMessage(heading, body string) error {
 			}
 		}
 	} else {
-		wrapLine(&b, OneLine(heading)+" "+body, 0, width)
+		wrapLine(&b, wording.OneLine(heading)+" "+body, 0, width)
 	}
 	return c.Out.print(b.String() + "\n")
 }

@@ -15,6 +15,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/diag"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/wording"
 )
 
@@ -24,10 +27,18 @@ func (c *Console) Print(v any, fill func(t table.Writer)) error {
 	if c.JSON {
 		return c.printJSON(v, "  ")
 	}
+	return c.Out.print(c.FormatTable(fill) + "\n")
+}
+
+// FormatTable returns the text of a table that it populates by calling fill.
+func (c *Console) FormatTable(fill func(t table.Writer)) string {
 	t := NewTable()
 	fill(t)
-	return c.Out.print(c.RenderTable(t) + "\n")
+	return c.RenderTable(t)
 }
+
+// WriteDocument writes a document such as a message's body to stdout. Only a terminal gets it sanitized.
+func (c *Console) WriteDocument(doc []byte) error { return c.Out.WriteDocument(doc) }
 
 // PrintResult prints one line of data, or v as JSON with --json.
 func (c *Console) PrintResult(v any, format string, args ...any) error {
@@ -40,14 +51,14 @@ func (c *Console) PrintResult(v any, format string, args ...any) error {
 // ReportCheck finishes a monitoring command by returning a *CheckResult with the given exit code and status line. With
 // --json it prints v, which replaces the status line.
 func (c *Console) ReportCheck(v any, code int, line string) error {
-	return c.ReportCheckResult(v, CheckResult{Code: code, Line: line})
+	return c.ReportCheckResult(v, diag.CheckResult{Code: code, Line: line})
 }
 
 // ReportCheckResult finishes a monitoring command, such as "cluster check". With --json, it prints v.
 //
 // It returns result as an error even if the check has passed, because that is how a command sets its exit code. The
 // top-level error handler exits with result's code, and prints result's status line unless --json is set.
-func (c *Console) ReportCheckResult(v any, result CheckResult) error {
+func (c *Console) ReportCheckResult(v any, result diag.CheckResult) error {
 	if c.JSON {
 		if err := c.Print(v, nil); err != nil {
 			return err
@@ -76,7 +87,7 @@ func (c *Console) printJSON(v any, indent string) error {
 func (c *Console) PrintDocument(doc []byte) error {
 	text := PrintableJSON(doc)
 	if !json.Valid(doc) {
-		text = Printable(string(doc))
+		text = wording.Printable(string(doc))
 	}
 	if text != "" && !strings.HasSuffix(text, "\n") {
 		text += "\n"
@@ -87,11 +98,11 @@ func (c *Console) PrintDocument(doc []byte) error {
 // Printf prints one formatted line on stdout, and appends a newline. Line breaks in the arguments become spaces, and
 // suggested commands are completed (see CompleteCommands).
 func (c *Console) Printf(format string, args ...any) error {
-	return c.Out.print(c.CompleteCommands(OneLine(fmt.Sprintf(format, args...))) + "\n")
+	return c.Out.print(c.CompleteCommands(wording.OneLine(fmt.Sprintf(format, args...))) + "\n")
 }
 
 // PrintDataLine is like Printf, for a line with text that a user has written. It leaves any commands in it unchanged.
-func (c *Console) PrintDataLine(line string) error { return c.Out.print(OneLine(line) + "\n") }
+func (c *Console) PrintDataLine(line string) error { return c.Out.print(wording.OneLine(line) + "\n") }
 
 // PrintNote prints an extra line after the result of a change, unless it is empty. With --json it goes to stderr, so that
 // stdout contains only JSON.
@@ -107,13 +118,6 @@ func (c *Console) PrintNote(line string) {
 
 // PrintText prints lines of text, such as a diff.
 func (c *Console) PrintText(s string) error { return c.Out.print(s) }
-
-// OneLine makes text printable, and replaces its line breaks and tabs by spaces.
-func OneLine(s string) string {
-	return lineJoiner.Replace(Printable(strings.TrimSpace(s)))
-}
-
-var lineJoiner = strings.NewReplacer("\n", " ", "\t", " ")
 
 // Infof prints a one-line informational message on stderr, unless --quiet is set.
 func (c *Console) Infof(format string, args ...any) {
@@ -152,7 +156,7 @@ func (c *Console) writeStderr(text string) {
 	}
 
 	width, _ := c.Err.size()
-	_ = c.Err.print(wrapMessage(c.CompleteCommands(OneLine(text)), width) + "\n")
+	_ = c.Err.print(wrapMessage(c.CompleteCommands(wording.OneLine(text)), width) + "\n")
 }
 
 // Stdin returns the command's input. At a terminal, it tells the user that the command is waiting for input. Reads fail
@@ -163,6 +167,9 @@ func (c *Console) Stdin() io.Reader {
 	}
 	return interruptibleReader{c}
 }
+
+// RawStdin returns the command's input without a notice at a terminal. An interrupt doesn't end its reads.
+func (c *Console) RawStdin() io.Reader { return c.In }
 
 // IsStdinTerminal reports whether the input comes from a terminal.
 func (c *Console) IsStdinTerminal() bool { return isTerminal(c.In) }
@@ -211,7 +218,7 @@ func (c *Console) Confirm(prompt string) error {
 		return nil
 	}
 	if !c.CanConfirm() {
-		return Usagef("%s needs --yes when it cannot ask for confirmation", wording.Quote(OneLine(prompt)))
+		return clierr.Usagef("%s needs --yes when it cannot ask for confirmation", wording.Quote(wording.OneLine(prompt)))
 	}
 
 	c.printHeading()             // a prompt is shown even with --quiet
@@ -234,7 +241,7 @@ func (c *Console) ConfirmPlan(lines []string, prompt string) error {
 
 // ask prints a yes/no prompt and reads one line. It returns nil for "y" or "yes", and an error for anything else.
 func (c *Console) ask(prompt string) error {
-	answer, err := c.readAnswer(OneLine(prompt) + " [y/N] ")
+	answer, err := c.readAnswer(wording.OneLine(prompt) + " [y/N] ")
 	if err != nil {
 		return err
 	}
@@ -265,12 +272,12 @@ func (c *Console) CanConfirm() bool { return c.Yes || (!c.NoInput && isTerminal(
 // ReportError prints err on stderr, followed by a suggested next step if it has one, and returns the exit code. A
 // *CheckResult is printed on stdout as a status line instead.
 func (c *Console) ReportError(err error) int {
-	code := ExitCode(err)
+	code := clierr.ExitCode(err)
 	if err == nil {
 		return code
 	}
 
-	if check, ok := errors.AsType[*CheckResult](err); ok {
+	if check, ok := errors.AsType[*diag.CheckResult](err); ok {
 		if !c.JSON && check.Line != "" {
 			// The exit code carries the result even if this write fails.
 			_ = c.Printf("%s", bus.RedactSecrets(check.Line))
@@ -278,7 +285,7 @@ func (c *Console) ReportError(err error) int {
 		return code
 	}
 
-	c.printStderr("%s: %v", Program, err)
+	c.printStderr("%s: %v", dialog.Program, err)
 	if next := c.errorHint(err); next != "" {
 		c.printStderr("Try: %s", next)
 	}
@@ -287,7 +294,7 @@ func (c *Console) ReportError(err error) int {
 
 // errorHint returns the suggested next step that err carries, or "" if there is none.
 func (c *Console) errorHint(err error) string {
-	if usage, ok := errors.AsType[*UsageError](err); ok {
+	if usage, ok := errors.AsType[*clierr.UsageError](err); ok {
 		return cmp.Or(usage.Next, c.Command+" --help")
 	}
 
@@ -308,9 +315,9 @@ func (c *Console) PrintPlan(what string, details ...string) error {
 		return c.Print(map[string]any{"dry_run": true, "what": what, "details": details}, nil)
 	}
 
-	text := OneLine("would "+what) + "\n"
+	text := wording.OneLine("would "+what) + "\n"
 	for _, d := range details {
-		text += "  " + c.CompleteCommands(OneLine(d)) + "\n"
+		text += "  " + c.CompleteCommands(wording.OneLine(d)) + "\n"
 	}
 	err := c.Out.print(text)
 	c.Infof("nothing was changed")

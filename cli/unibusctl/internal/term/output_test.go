@@ -17,13 +17,16 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/diag"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 )
 
 func testConsole() (c *Console, out, errw *bytes.Buffer) {
 	out, errw = new(bytes.Buffer), new(bytes.Buffer)
 	return &Console{
 		In: strings.NewReader(""), Out: NewScreen(out), Err: NewScreen(errw),
-		Getenv: func(string) string { return "" },
+		Env: func(string) string { return "" },
 	}, out, errw
 }
 
@@ -40,7 +43,7 @@ func TestTables(t *testing.T) {
 	} {
 		c, out, _ := testConsole()
 		c.Color = tt.color
-		c.Getenv = func(string) string { return tt.noColor }
+		c.Env = func(string) string { return tt.noColor }
 		if err := c.Print(nil, fill); err != nil {
 			t.Fatal(err)
 		}
@@ -89,7 +92,7 @@ func TestErrorsAreTwoLines(t *testing.T) {
 	}{
 		{errors.New("a\nb"), "unibusctl: a b\n"},
 		{bus.E(bus.Conflict, "alice is there").WithHint("unibusctl user list"), "unibusctl: alice is there\nTry: unibusctl user list\n"},
-		{Usagef("x"), "unibusctl: x\nTry: unibusctl user add --help\n"},
+		{clierr.Usagef("x"), "unibusctl: x\nTry: unibusctl user add --help\n"},
 	} {
 		c, out, errw := testConsole()
 		c.Command = "unibusctl user add"
@@ -103,7 +106,7 @@ func TestErrorsAreTwoLines(t *testing.T) {
 func TestConfirmRequiresTerminalOrYes(t *testing.T) {
 	c, _, errw := testConsole()
 	c.In = strings.NewReader("y\n") // a pipe cannot confirm
-	if err := c.Confirm("revoke alice"); ExitCode(err) != ExitUsage {
+	if err := c.Confirm("revoke alice"); clierr.ExitCode(err) != clierr.ExitUsage {
 		t.Errorf("without a terminal: %v", err)
 	}
 	c.Yes = true
@@ -123,7 +126,7 @@ func TestInterruptUnblocksStdinAndStdout(t *testing.T) {
 		c.In, c.Out, c.Interrupted = in, NewScreen(out), ctx.Done()
 		began := time.Now()
 		time.AfterFunc(time.Hour, interrupt)
-		err := c.Run(ctx, &cli.Command{Name: Program, Subcommands: []*cli.Command{{Name: "copy", Action: func(*cli.Context) error {
+		err := c.Run(ctx, &cli.Command{Name: dialog.Program, Subcommands: []*cli.Command{{Name: "copy", Action: func(*cli.Context) error {
 			_, err := io.ReadAll(c.Stdin())
 			if took := time.Since(began); took != time.Hour {
 				t.Errorf("the read ends after %s: %v", took, err)
@@ -192,11 +195,11 @@ func TestMessagesHaveOneWording(t *testing.T) {
 	for _, screen := range []Screen{NewTerminalScreen(&out, 80), NewScreen(&out)} {
 		out.Reset()
 		console := &Console{Out: screen, Err: screen}
-		code := console.ReportError(bus.E(bus.Unavailable, "revoked bob: %w on n3", ErrNotConfirmed))
-		console.ReportError(new(NewCheckResult(OK, "OK: 3 of 3 nodes are ready")))
+		code := console.ReportError(bus.E(bus.Unavailable, "revoked bob: %w on n3", clierr.ErrNotConfirmed))
+		console.ReportError(new(diag.NewCheckResult(diag.OK, "OK: 3 of 3 nodes are ready")))
 
 		const want = "unibusctl: revoked bob: saved, but not confirmed on n3\nOK: 3 of 3 nodes are ready\n"
-		if out.String() != want || code != ExitUnavailable {
+		if out.String() != want || code != clierr.ExitUnavailable {
 			t.Errorf("%q with exit code %d, want %q", &out, code, want)
 		}
 	}

@@ -6,6 +6,8 @@ import (
 	"math"
 	"regexp"
 	"strings"
+
+	"unibus.internal/internal/wording"
 )
 
 // NewTerminalScreen returns a Screen that prints to w what a terminal of this width would show. With a width
@@ -47,7 +49,7 @@ func (c *Console) FitsOnLine(line string) bool {
 // PrintWrapped is like Printf, but word-wraps the text at a terminal.
 func (c *Console) PrintWrapped(format string, args ...any) error {
 	width, _ := c.Out.size()
-	return c.Out.print(wrapMessage(c.CompleteCommands(OneLine(fmt.Sprintf(format, args...))), width) + "\n")
+	return c.Out.print(wrapMessage(c.CompleteCommands(wording.OneLine(fmt.Sprintf(format, args...))), width) + "\n")
 }
 
 // commandStartPattern matches the start of a shell command within a message.
@@ -96,7 +98,7 @@ func (c *Console) PrintFields(fields [][2]string) error {
 		// wrapLine always indents continuation lines by two spaces (continuationIndent). So wrap the value as if its
 		// column began two spaces from the margin, and ended that much further right.
 		var value strings.Builder
-		wrapLine(&value, OneLine(field[1]), len(continuationIndent), // start column
+		wrapLine(&value, wording.OneLine(field[1]), len(continuationIndent), // start column
 			max(width-len(valueIndent), minWrapWidth)+len(continuationIndent)) // end column
 
 		// Then swap those two spaces for the real indent.

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/wording"
 )
 
@@ -29,8 +30,8 @@ const redrawInterval = 100 * time.Millisecond
 
 // Progress returns a new progress line for the named transfer. It prints nothing with --quiet, or if stderr isn't a
 // terminal. Several transfers can run at the same time.
-func (c *Console) Progress(name string) *Progress {
-	p := &Progress{name: OneLine(name), now: c.Now}
+func (c *Console) Progress(name string) dialog.Progress {
+	p := &Progress{name: wording.OneLine(name), now: c.Now}
 	width, tty := c.Err.size()
 	if c.Quiet || !tty {
 		return p

@@ -6,12 +6,13 @@ import (
 	"os"
 	"strings"
 	"sync/atomic"
-	"unicode"
 	"unicode/utf16"
 
 	"golang.org/x/term"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/internal/wording"
 )
 
 // Screen is an output stream, stdout or stderr, that sanitizes what is printed. It has no Write method, so a command can print
@@ -29,7 +30,7 @@ func NewScreen(w io.Writer) Screen { return NewTerminalScreen(w, 0 /* ask w */) 
 
 // print sanitizes text and writes it. With --watch, the first print of each refresh also clears the terminal.
 func (s Screen) print(text string) error {
-	text = Printable(text)
+	text = wording.Printable(text)
 	if s.isStale != nil && isTerminal(s.w) && s.isStale.Swap(false) {
 		text = clearScreen + text
 	}
@@ -39,18 +40,18 @@ func (s Screen) print(text string) error {
 
 // redraw replaces the line that the cursor is on.
 func (s Screen) redraw(line string) {
-	fmt.Fprint(interruptibleWriter(s), "\r"+OneLine(line))
+	fmt.Fprint(interruptibleWriter(s), "\r"+wording.OneLine(line))
 }
 
 // RawWriter returns an unsanitized writer for file contents. It fails if the stream is a terminal.
 func (s Screen) RawWriter() (io.Writer, error) {
 	if isTerminal(s.w) {
-		return nil, Usagef("refusing to write a file to a terminal; specify an output FILE, or redirect stdout")
+		return nil, clierr.Usagef("refusing to write a file to a terminal; specify an output FILE, or redirect stdout")
 	}
 	return interruptibleWriter(s), nil
 }
 
-// WriteDocument writes a document such as an export. A terminal gets it as [Printable] text; a pipe or file gets the exact
+// WriteDocument writes a document such as an export. A terminal gets it as [wording.Printable] text; a pipe or file gets the exact
 // bytes.
 func (s Screen) WriteDocument(doc []byte) error {
 	if isTerminal(s.w) {
@@ -78,32 +79,7 @@ func isTerminal(stream any) bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// Printable returns s sanitized for display in a terminal; see [bus.Characters]. It replaces each character that could control
-// the terminal or hide text with U+FFFD. It also converts all line endings to LF and drops a leading byte order mark.
-func Printable(s string) string {
-	if !strings.ContainsFunc(s, needsSanitizing) {
-		return s
-	}
-
-	s = newlineNormalizer.Replace(strings.TrimSuffix(strings.TrimPrefix(s, "\ufeff"), "\r"))
-	var b strings.Builder
-	b.Grow(len(s))
-	for char, isSafe := range bus.Characters(s) {
-		if !isSafe {
-			char = string(unicode.ReplacementChar)
-		}
-		b.WriteString(char)
-	}
-	return b.String()
-}
-
-// needsSanitizing reports whether Printable may have to replace r. It lets plain ASCII take a fast path.
-func needsSanitizing(r rune) bool { return (r < ' ' || r > '~') && r != '\n' && r != '\t' }
-
-// newlineNormalizer converts CRLF and the Unicode line and paragraph separators to LF.
-var newlineNormalizer = strings.NewReplacer("\r\n", "\n", "\u2028", "\n", "\u2029", "\n")
-
-// PrintableJSON makes valid JSON safe for a terminal, by escaping the characters that [Printable] would replace. The
+// PrintableJSON makes valid JSON safe for a terminal, by escaping the characters that [wording.Printable] would replace. The
 // result decodes to the same value.
 func PrintableJSON(doc []byte) string {
 	var b strings.Builder

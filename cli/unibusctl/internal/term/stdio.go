@@ -13,6 +13,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 )
 
@@ -147,14 +148,14 @@ func resolveStdinFlags(c *Console, command *cli.Command, values *cli.Context) er
 		stringFlag, isString := f.(*cli.StringFlag)
 		switch {
 		case isString && isDirectoryFlag(stringFlag) && values.String(stringFlag.Name) == "-":
-			return Usagef("--%s needs the name of a directory, and cannot use stdin or stdout (-). If the directory is really named -, write ./-",
+			return clierr.Usagef("--%s needs the name of a directory, and cannot use stdin or stdout (-). If the directory is really named -, write ./-",
 				stringFlag.Name)
 		case !isString || !stringFlag.TakesFile || slices.Contains(outputFileFlags, stringFlag.Name) || values.String(stringFlag.Name) != "-":
 			continue // not an input file flag that is set to "-"
 		case slices.Contains(persistentFileFlags, stringFlag.Name):
-			return Usagef("--%s needs the name of a file, not - (stdin), because the file must be read again later", stringFlag.Name)
+			return clierr.Usagef("--%s needs the name of a file, not - (stdin), because the file must be read again later", stringFlag.Name)
 		case c.stdinSpool != nil:
-			return Usagef("--%s cannot read from stdin, because another flag already does", stringFlag.Name)
+			return clierr.Usagef("--%s cannot read from stdin, because another flag already does", stringFlag.Name)
 		}
 
 		spoolPath, err := c.InputPath("-")

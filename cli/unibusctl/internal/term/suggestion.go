@@ -9,6 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 )
 
 // Suggestion is a command that a message advises running, as in "Next: unibusctl cluster wait".
@@ -36,7 +37,7 @@ func (s Suggestion) Mentions(flag string) bool {
 
 var (
 	// programPattern matches the program's name as a word of its own, rather than as the end of a path.
-	programPattern = regexp.MustCompile("(?:^|[\\s`(])" + Program + `\b`)
+	programPattern = regexp.MustCompile("(?:^|[\\s`(])" + dialog.Program + `\b`)
 	// quotedPattern matches a value in a shell's single quotes or Go's double quotes. It must begin a word, unlike an
 	// apostrophe.
 	quotedPattern = regexp.MustCompile(`(?:^|[ =$])(?:(?:'[^']*'|\\')+|"(?:[^"\\]|\\.)*")`)
@@ -51,7 +52,7 @@ var (
 // CompleteCommands adds the flags from c.FlagsForSuggestion to each command that text suggests. The methods that print
 // messages call it, so commands only need it for advice that goes into a table or a field.
 func (c *Console) CompleteCommands(text string) string {
-	if c.FlagsForSuggestion == nil || c.line == nil || !strings.Contains(text, Program+" ") {
+	if c.FlagsForSuggestion == nil || c.line == nil || !strings.Contains(text, dialog.Program+" ") {
 		return text
 	}
 
@@ -65,7 +66,7 @@ func (c *Console) CompleteCommands(text string) string {
 			continue
 		}
 
-		clauses := clauseEndPattern.Split(text[:start-len(Program)], -1)
+		clauses := clauseEndPattern.Split(text[:start-len(dialog.Program)], -1)
 		suggestion.Lead = clauses[len(clauses)-1]
 		before, after := c.FlagsForSuggestion(suggestion)
 		text = text[:start] + before + text[start:start+length] + after + text[start+length:]

@@ -7,6 +7,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/internal/wording"
 )
 
@@ -28,7 +29,7 @@ type Syntax struct {
 	FileVerbs map[string]string
 	// Hints maps commands and flags that do not exist, but that users often try, to the error to show. A key is a command, a
 	// command and a flag, or a flag alone.
-	Hints map[string]UsageError
+	Hints map[string]clierr.UsageError
 	// Groups maps a command to the sections in which the help lists its subcommands.
 	Groups map[string][]Group
 }
@@ -204,17 +205,17 @@ func (l *commandLine) unknownCommand(word string) error {
 	names := commandNames(l.selectedCommand())
 
 	if hint, ok := l.syntax.Hints[l.commandPath(word)]; ok {
-		return &UsageError{Problem: problem + ": " + hint.Problem, Next: hint.Next}
+		return &clierr.UsageError{Problem: problem + ": " + hint.Problem, Next: hint.Next}
 	}
 
 	// Suggest the equivalent of a verb from another tool, or a command one level further down.
 	for _, name := range suggestedVerbs[word] {
 		if slices.Contains(names, name) {
-			return &UsageError{Problem: problem + ", did you mean " + name + "?", Next: l.name() + " " + name + " --help"}
+			return &clierr.UsageError{Problem: problem + ", did you mean " + name + "?", Next: l.name() + " " + name + " --help"}
 		}
 	}
 	if nested := l.findNestedCommands(word); len(nested) > 0 {
-		usage := &UsageError{Problem: problem + ", did you mean " + strings.Join(nested, " or ") + "?"}
+		usage := &clierr.UsageError{Problem: problem + ", did you mean " + strings.Join(nested, " or ") + "?"}
 		if len(nested) == 1 {
 			usage.Next = l.name() + " " + nested[0] + " --help"
 		}
@@ -229,9 +230,9 @@ func (l *commandLine) unknownCommand(word string) error {
 	}
 	slices.Sort(names)
 	if suggestion := cmp.Or(l.pasteErrorHint(word), suggestTypo(word, names)); suggestion != "" {
-		return &UsageError{Problem: problem + suggestion}
+		return &clierr.UsageError{Problem: problem + suggestion}
 	}
-	return &UsageError{Problem: problem, Kind: UnknownCommand}
+	return &clierr.UsageError{Problem: problem, Kind: clierr.UnknownCommand}
 }
 
 // findNestedCommands returns up to three commands one level further down that match verb, such as "room put" for "put".
@@ -260,19 +261,19 @@ func (l *commandLine) unknownFlag(flagText string) error {
 	// A hint for the flag on this command takes precedence over a general hint for the flag.
 	for _, key := range []string{l.commandPath(flagText), flagText} {
 		if hint, ok := l.syntax.Hints[key]; ok {
-			return &UsageError{Problem: problem + ": " + hint.Problem, Next: hint.Next}
+			return &clierr.UsageError{Problem: problem + ": " + hint.Problem, Next: hint.Next}
 		}
 	}
-	return &UsageError{Problem: problem + suggestTypo(strings.TrimLeft(flagText, "-"), l.flagNames())}
+	return &clierr.UsageError{Problem: problem + suggestTypo(strings.TrimLeft(flagText, "-"), l.flagNames())}
 }
 
 // suggestTypo is like DidYouMean, but allows fewer edits for short words, which would otherwise all match each other.
 func suggestTypo(word string, names []string) string {
 	maxEdits := (len(word) + 1) / 4
 	near := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
-		return editDistance(word, strings.TrimPrefix(name, "--")) > maxEdits
+		return wording.EditDistance(word, strings.TrimPrefix(name, "--")) > maxEdits
 	})
-	return DidYouMean(word, near)
+	return wording.DidYouMean(word, near)
 }
 
 // splitCommand splits "room approve" into its parent and its last word.

@@ -1,9 +1,5 @@
 package term
 
-import "os/exec"
-
-// These fallbacks are untested on Windows. docs/operate/install.md lists their limitations.
-
-func SetProcessGroup(*exec.Cmd) {}
+// This fallback is untested on Windows. docs/operate/install.md lists its limitations.
 
 func ignoreSIGTTIN() {}

@@ -7,6 +7,8 @@ import (
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/jedib0t/go-pretty/v6/text"
+
+	"unibus.internal/internal/wording"
 )
 
 // Table is a table.Writer that keeps each row on one line, because a second line in a cell would look like the next row.
@@ -31,7 +33,7 @@ func (t *Table) AppendHeader(row table.Row, config ...table.RowConfig) {
 func (t *Table) AppendRow(row table.Row, config ...table.RowConfig) {
 	for i, cell := range row {
 		if s := fmt.Sprint(cell); strings.ContainsAny(s, "\n\t") {
-			row[i] = OneLine(s)
+			row[i] = wording.OneLine(s)
 		}
 	}
 	t.rows = append(t.rows, row)
@@ -50,7 +52,7 @@ func (c *Console) RenderTable(t *Table) string {
 	width, _ := c.Out.size()
 	if c.Color == "always" {
 		t.SetStyle(table.StyleRounded)
-		bordered := Printable(t.Render())
+		bordered := wording.Printable(t.Render())
 		if width == 0 || longestLine(bordered) <= width {
 			return bordered
 		}
@@ -99,7 +101,7 @@ func (t *Table) withoutColumn(i int) *Table {
 // never wraps.
 func (t *Table) renderPlain(width int) string {
 	t.SetStyle(plainStyle())
-	lines := strings.Split(Printable(t.Render()), "\n")
+	lines := strings.Split(wording.Printable(t.Render()), "\n")
 	for i, line := range lines {
 		lines[i] = strings.TrimRight(line, " ")
 	}
@@ -143,7 +145,7 @@ func (t *Table) wrapLastColumn(lines []string, width int) (wrapped []string, ok 
 		line := lines[i+1]
 		cell := ""
 		if len(row) > lastColumn {
-			cell = OneLine(fmt.Sprint(row[lastColumn]))
+			cell = wording.OneLine(fmt.Sprint(row[lastColumn]))
 		}
 		otherCells, found := strings.CutSuffix(line, cell)
 		if !found {
@@ -165,12 +167,12 @@ func (t *Table) renderLabelled(width int) (lines []string) {
 	for _, row := range t.rows {
 		line := ""
 		for i, cell := range row[:min(len(row), len(t.header))] {
-			value := OneLine(fmt.Sprint(cell))
+			value := wording.OneLine(fmt.Sprint(cell))
 			if value == "" || value == "-" {
 				continue
 			}
 
-			value = strings.TrimSpace(strings.ToUpper(OneLine(fmt.Sprint(t.header[i]))) + " " + value)
+			value = strings.TrimSpace(strings.ToUpper(wording.OneLine(fmt.Sprint(t.header[i]))) + " " + value)
 			switch {
 			case line == "":
 				line = value

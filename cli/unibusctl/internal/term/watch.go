@@ -7,6 +7,9 @@ import (
 	"time"
 
 	"github.com/urfave/cli/v2"
+
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/diag"
 )
 
 // watchInterval is the time between two refreshes with --watch.
@@ -46,7 +49,7 @@ func (c *Console) Watch(ctx context.Context, show func() error) error {
 		// Have the screen cleared when show prints its first line, if the terminal can do that.
 		c.Out.isStale.Store(c.IsPretty() && c.Getenv("TERM") != "dumb")
 		err := show()
-		switch isWorthWatching := ExitCode(err) == ExitUnavailable || errors.As(err, new(*CheckResult)); {
+		switch isWorthWatching := clierr.ExitCode(err) == clierr.ExitUnavailable || errors.As(err, new(*diag.CheckResult)); {
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
 		case err != nil && !isWorthWatching:

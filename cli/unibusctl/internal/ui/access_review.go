@@ -10,7 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/streamclient"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 const (
@@ -166,7 +166,7 @@ func reviewWarnings(inquiry *grantcheck.Inquiry, silentNodes []string) (warnings
 	}
 	if inquiry.Problem != nil {
 		warnings = append(warnings, fmt.Sprintf(`can't read all stream settings (%s), so answers that depend on them are "possibly".`,
-			term.Printable(inquiry.Problem.Error())))
+			wording.Printable(inquiry.Problem.Error())))
 	}
 	if len(silentNodes) > 0 {
 		warnings = append(warnings, strings.Join(silentNodes, " and ")+" didn't respond, so any share that is only configured there isn't included.")

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 // attentionLabels holds a short label for each kind of problem that the nodes report.
@@ -64,7 +64,7 @@ func newAttentionItem(item bus.AttentionItem) attentionItem {
 		page = "happened" // the audit log
 	}
 
-	text := strings.TrimSuffix(term.Printable(item.What), ".")
+	text := strings.TrimSuffix(wording.Printable(item.What), ".")
 	label := cmp.Or(attentionLabels[item.Kind], "problem")
 	return attentionItem{Label: label, Text: text, IsBad: item.Urgent, Page: page, User: item.User}
 }

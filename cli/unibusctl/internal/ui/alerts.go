@@ -13,7 +13,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 const (
@@ -129,8 +129,8 @@ func groupByName(roomAlerts []alerts.Alert) (groups []alertGroup) {
 func newAlertGroup(group []alerts.Alert) alertGroup {
 	first := group[0]
 	summary := alertGroup{
-		ID: first.GroupID(), Name: term.Printable(first.Name), Text: term.Printable(cmp.Or(first.Summary, first.Text)),
-		Description: term.Printable(first.Description), Where: term.Printable(describeHosts(group)),
+		ID: first.GroupID(), Name: wording.Printable(first.Name), Text: wording.Printable(cmp.Or(first.Summary, first.Text)),
+		Description: wording.Printable(first.Description), Where: wording.Printable(describeHosts(group)),
 		Rank:  int(alerts.SeverityCritical - first.Level()), // 0 is the most severe
 		Count: len(group), Seq: first.Seq,
 		Selection: alerts.Selection{IDs: []string{first.GroupID()}, AsOf: group[len(group)-1].Seq}.String(), // identifies these alerts when the user responds
@@ -156,7 +156,7 @@ func newAlertGroup(group []alerts.Alert) alertGroup {
 
 		// Count the alerts that nobody has responded to. For the others, list each responder once, under the kind of
 		// their response.
-		switch responder := term.Printable(cmp.Or(alert.AckedBy, alert.SnoozedBy)); {
+		switch responder := wording.Printable(cmp.Or(alert.AckedBy, alert.SnoozedBy)); {
 		case responder == "":
 			summary.Unacked++
 		case alert.AckedBy != "" && !slices.Contains(summary.AckedBy, responder):
@@ -166,7 +166,7 @@ func newAlertGroup(group []alerts.Alert) alertGroup {
 		}
 
 		for _, link := range alert.Links {
-			link = term.Printable(link)
+			link = wording.Printable(link)
 			if alerts.IsWebLink(link) && !slices.Contains(summary.Links, link) && len(summary.Links) < maxGroupLinks {
 				summary.Links = append(summary.Links, link)
 			}
@@ -177,8 +177,8 @@ func newAlertGroup(group []alerts.Alert) alertGroup {
 	summary.CommonLabels = formatLabels(commonLabels, nil)
 	for _, alert := range group[:min(len(group), maxGroupAlerts)] {
 		summary.Alerts = append(summary.Alerts, alertItem{
-			ID: alert.ID(), Text: term.Printable(cmp.Or(alert.Summary, alert.Text)),
-			Labels: formatLabels(alert.Labels, commonLabels), AckedBy: term.Printable(alert.AckedBy), SnoozedBy: alert.SnoozedBy,
+			ID: alert.ID(), Text: wording.Printable(cmp.Or(alert.Summary, alert.Text)),
+			Labels: formatLabels(alert.Labels, commonLabels), AckedBy: wording.Printable(alert.AckedBy), SnoozedBy: alert.SnoozedBy,
 			Selection: alerts.Selection{IDs: []string{alert.ID()}, AsOf: alert.Seq}.String(),
 		})
 	}
@@ -229,7 +229,7 @@ func formatLabels(all, without map[string]string) string {
 			out = append(out, k+"="+all[k])
 		}
 	}
-	return term.Printable(strings.Join(out, " "))
+	return wording.Printable(strings.Join(out, " "))
 }
 
 // alertsInMessage returns the alerts that m reports, grouped by name and severity. It parses every message as if it

@@ -12,9 +12,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/selftest"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/audit"
+	"unibus.internal/internal/wording"
 )
 
 const (
@@ -383,7 +383,7 @@ func sourceAddresses(r bus.AuditRecord) []string {
 	if r.From == "" {
 		return []string{}
 	}
-	return []string{term.Printable(r.From)}
+	return []string{wording.Printable(r.From)}
 }
 
 // fillPhrase splits phrase at its placeholders, and replaces each with the entry of names for its letter. The result
@@ -395,7 +395,7 @@ func fillPhrase(phrase string, names map[byte]string) (words []string) {
 		if !hasPlaceholder {
 			break
 		}
-		words = append(words, term.Printable(names[rest[0]]))
+		words = append(words, wording.Printable(names[rest[0]]))
 		phrase = rest[1:]
 	}
 	return words
@@ -414,7 +414,7 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 	nameOf := func(nkey string) string { return cmp.Or(names[nkey], nkey[:min(len(nkey), auditKeyLength)]) }
 	userName := nameOf(cmp.Or(r.User, r.Actor))
 	e := auditEvent{
-		At: r.At, First: r.At, Count: 1, Kind: "change", Detail: term.Printable(r.Detail), From: sourceAddresses(r),
+		At: r.At, First: r.At, Count: 1, Kind: "change", Detail: wording.Printable(r.Detail), From: sourceAddresses(r),
 		deniedUser: names[cmp.Or(r.User, r.Actor)],
 	}
 
@@ -448,7 +448,7 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		return e, false // an attempt's outcome is shown instead, and every new user publishes a key
 	// Something happened to a node. The detail has the form "NODE: REASON".
 	case r.Kind == bus.AuditNode:
-		node, reason, _ := strings.Cut(term.Printable(r.Detail), ": ")
+		node, reason, _ := strings.Cut(wording.Printable(r.Detail), ": ")
 		e.Kind = "node"
 		e.Detail = reason
 		e.Words = []string{"", node, " failed"}

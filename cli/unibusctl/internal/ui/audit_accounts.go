@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/control/audit"
+	"unibus.internal/internal/wording"
 )
 
 // streamRequests maps each audited request about an application account's stream to its verb.
@@ -40,12 +40,12 @@ func (s *server) loadDeletionEvents(ctx context.Context, q bus.AuditQuery, loade
 // describeStreamRequest makes e describe who made a request about a stream. It says "asked to", because the nodes
 // see the request but not the response.
 func (e *auditEvent) describeStreamRequest(r bus.AuditRecord, who string) {
-	stream := string(r.Account) + "/" + term.Printable(r.Stream)
+	stream := string(r.Account) + "/" + wording.Printable(r.Stream)
 	e.Kind = "change"
 
 	// Drop the account and stream from the start of the detail, because the sentence names them. Events with the same
 	// mergeKey are shown as one.
-	e.Detail = strings.TrimPrefix(strings.TrimPrefix(e.Detail, "account "+string(r.Account)+", stream "+term.Printable(r.Stream)), ", ")
+	e.Detail = strings.TrimPrefix(strings.TrimPrefix(e.Detail, "account "+string(r.Account)+", stream "+wording.Printable(r.Stream)), ", ")
 	e.mergeKey = strings.Join([]string{r.Action, r.Actor, stream}, " ")
 	if r.Action == bus.AuditStreamUpdate || r.Action == bus.AuditStreamConsumerDelete {
 		e.mergeKey += " " + e.Detail // it says which settings, or which consumer

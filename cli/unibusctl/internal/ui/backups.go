@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -33,7 +32,7 @@ func newBackupInfo(status *bus.BackupStatus, now time.Time) *backupInfo {
 	info := &backupInfo{IsScheduled: status.MaxAgeSeconds > 0, Problems: []string{}}
 	if status.Newest != nil {
 		info.At = status.Newest.CreatedAt
-		info.Detail = wording.FormatSize(status.Newest.Bytes) + " on " + term.Printable(status.Newest.Host)
+		info.Detail = wording.FormatSize(status.Newest.Bytes) + " on " + wording.Printable(status.Newest.Host)
 	}
 	if status.Offsite != nil {
 		info.OffsiteAt = status.Offsite.CreatedAt
@@ -46,8 +45,8 @@ func newBackupInfo(status *bus.BackupStatus, now time.Time) *backupInfo {
 	}
 	for _, p := range status.Problems {
 		info.NeedsAttention = true
-		info.Problems = append(info.Problems, term.Printable(p.What))
-		info.Next = term.Printable(p.Next)
+		info.Problems = append(info.Problems, wording.Printable(p.What))
+		info.Next = wording.Printable(p.Next)
 	}
 	return info
 }

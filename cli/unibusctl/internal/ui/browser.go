@@ -9,7 +9,8 @@ import (
 	"runtime"
 	"time"
 
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/procgroup"
+	"unibus.internal/internal/wording"
 )
 
 // redirectPage redirects the browser to the login link.
@@ -51,7 +52,7 @@ func (s *server) openBrowser(ctx context.Context, link string) {
 	if err == nil {
 		browser := exec.CommandContext(context.WithoutCancel(ctx), opener[0], append(opener[1:], f.Name())...)
 		// Ctrl-C must not reach the browser, which may be showing other pages too.
-		term.SetProcessGroup(browser)
+		procgroup.Detach(browser)
 		if err = browser.Start(); err == nil {
 			go func() { openerExited <- browser.Wait() }()
 		}
@@ -70,5 +71,5 @@ func (s *server) openBrowser(ctx context.Context, link string) {
 	}
 
 	// Writing the file, starting the opener or the opener itself has failed.
-	s.console.Infof("cannot open a browser automatically: %s", term.OneLine(fmt.Sprint(err)))
+	s.console.Infof("cannot open a browser automatically: %s", wording.OneLine(fmt.Sprint(err)))
 }

@@ -10,7 +10,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/health/condition"
 	"unibus.internal/internal/wording"
 )
@@ -193,7 +192,7 @@ func (v *clusterView) addClusterProblems(verdict nodes.Verdict) {
 	for _, p := range append(verdict.ProblemsOf(nodes.ProblemCut, nodes.ProblemCongested, nodes.ProblemLimit), verdict.Advisories...) {
 		shown := problem{
 			Nodes: p.Nodes, Code: p.Code, Warn: p.Severity != condition.Critical,
-			Title: beginSentence(p.String(), verdict), Commands: []string{term.Printable(p.Next)},
+			Title: beginSentence(p.String(), verdict), Commands: []string{wording.Printable(p.Next)},
 		}
 		if len(p.Nodes) == 0 {
 			shown.Nodes = nodeNames(verdict.Nodes)
@@ -208,7 +207,7 @@ func (v *clusterView) addClusterProblems(verdict nodes.Verdict) {
 
 // beginSentence makes text printable, and capitalizes it unless it begins with a node's name.
 func beginSentence(text string, verdict nodes.Verdict) string {
-	text = term.Printable(text)
+	text = wording.Printable(text)
 	if first, _, _ := strings.Cut(text, " "); first == "" || slices.Contains(nodeNames(verdict.Nodes), strings.TrimSuffix(first, ":")) {
 		return text
 	}
@@ -302,7 +301,7 @@ func listNodeFacts(n nodes.NodeVerdict) (facts []string) {
 		return nil
 	}
 	if n.Health != nil && n.Health.Version != "" {
-		facts = append(facts, "unibus "+term.Printable(n.Health.Version))
+		facts = append(facts, "unibus "+wording.Printable(n.Health.Version))
 	}
 	if n.Report != nil && n.Report.Space.Limit > 0 {
 		facts = append(facts, wording.FormatSize(int64(n.Report.Space.Free))+" of disk free")
@@ -335,7 +334,7 @@ func describeFailure(n nodes.NodeVerdict, p nodes.Problem) problem {
 	case p.Kind == nodes.ProblemSilent: // the node doesn't answer this host
 		generic.Impact = "The other nodes can still reach it."
 	case p.Kind == nodes.ProblemNotReady && p.Next == "":
-		return problemWithFix(n.Name+" is not ready", term.Printable(p.What), "journalctl -u unibus-membership -n 50")
+		return problemWithFix(n.Name+" is not ready", wording.Printable(p.What), "journalctl -u unibus-membership -n 50")
 	case p.Kind == nodes.ProblemFault && n.State == nodes.Serving: // a fault normally takes a node out of service
 		generic.Impact = "The node stays in service, because the cluster can't run without it."
 	case p.Kind == nodes.ProblemFault:
@@ -347,16 +346,16 @@ func describeFailure(n nodes.NodeVerdict, p nodes.Problem) problem {
 // describeWarning describes a problem in the node's own words. The command in p.Next ends with ", on NODE" unless it
 // can run anywhere.
 func describeWarning(node string, p nodes.Problem) problem {
-	command, runOn, _ := strings.Cut(term.Printable(cmp.Or(p.Next, nodes.StatusCommand)), ", on ")
+	command, runOn, _ := strings.Cut(wording.Printable(cmp.Or(p.Next, nodes.StatusCommand)), ", on ")
 	return problem{
-		Nodes: []string{node}, Code: p.Code, Warn: true, Title: node + ": " + term.Printable(p.What), RunOn: runOn, Commands: []string{command},
+		Nodes: []string{node}, Code: p.Code, Warn: true, Title: node + ": " + wording.Printable(p.What), RunOn: runOn, Commands: []string{command},
 	}
 }
 
 // describeCopying describes a node that is copying replicas from its peers.
 func describeCopying(p nodes.Problem) problem {
 	return problem{
-		Nodes: p.Nodes, Code: p.Code, Warn: true, Title: term.Printable(p.What), Commands: []string{p.Next},
+		Nodes: p.Nodes, Code: p.Code, Warn: true, Title: wording.Printable(p.What), Commands: []string{p.Next},
 		Impact: "The node should recover automatically. Don't restart another node until it has.",
 	}
 }

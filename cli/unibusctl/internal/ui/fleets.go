@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 // inviteRow is an open invite, with a description of its state.
@@ -38,7 +38,7 @@ func describeInvite(invite bus.InviteInfo, now time.Time) inviteRow {
 	case !now.Before(invite.ExpiresAt):
 		row.State = "expired"
 	case invite.Dead != "": // Dead says why the invite is no longer valid
-		row.State = "invalidated: " + term.Printable(invite.Dead)
+		row.State = "invalidated: " + wording.Printable(invite.Dead)
 	case invite.Reusable != nil && invite.Uses >= invite.Reusable.MaxUses:
 		row.State = "used up"
 	}
@@ -171,9 +171,9 @@ func (s *server) loadConnections(ctx context.Context) (bus.ConnectionList, error
 
 	for i := range list.Connections {
 		c := &list.Connections[i]
-		c.Name = term.Printable(c.Name)
-		c.Lang = term.Printable(c.Lang)
-		c.Version = term.Printable(c.Version)
+		c.Name = wording.Printable(c.Name)
+		c.Lang = wording.Printable(c.Lang)
+		c.Version = wording.Printable(c.Version)
 	}
 
 	slices.SortStableFunc(list.Connections, func(a, b bus.ConnectionInfo) int { return cmp.Compare(a.Handle, b.Handle) })
@@ -193,7 +193,7 @@ func closeConnection(ctx context.Context, s *server, in actionRequest) (bus.Chan
 func (s *server) loadDirectory(ctx context.Context, room string) (any, error) {
 	if room != "" {
 		detail, err := s.API.Room(ctx, bus.RoomID(room))
-		detail.Description = term.Printable(detail.Description)
+		detail.Description = wording.Printable(detail.Description)
 		detail.Members = slices.DeleteFunc(detail.Members, func(m bus.MemberInfo) bool { return m.UserStatus == bus.Revoked })
 		slices.SortFunc(detail.Members, func(a, b bus.MemberInfo) int {
 			return cmp.Or(comparePeopleFirst(a.Machine, b.Machine), cmp.Compare(a.Handle, b.Handle))
@@ -203,7 +203,7 @@ func (s *server) loadDirectory(ctx context.Context, room string) (any, error) {
 
 	rooms, err := s.API.AllRooms(ctx, bus.RoomQuery{All: true})
 	for i := range rooms {
-		rooms[i].Description = term.Printable(rooms[i].Description)
+		rooms[i].Description = wording.Printable(rooms[i].Description)
 	}
 	return map[string]any{"rooms": append([]bus.RoomInfo{}, rooms...)}, err
 }

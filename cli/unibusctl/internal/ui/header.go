@@ -8,7 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 // headerData is the data shown on every page of the web UI: the user, the connection status and the list of rooms.
@@ -81,7 +81,7 @@ func (s *server) loadHeader(context.Context) (any, error) {
 	header.ConnStatus = string(manager.status)
 	header.IsStale = view.HasNoQuorum || (manager.conn != nil && manager.status != client.Connected)
 	if manager.meErr != nil {
-		header.APIError = term.Printable(manager.meErr.Error())
+		header.APIError = wording.Printable(manager.meErr.Error())
 	}
 	if manager.me == nil {
 		return header, nil // the user's details haven't loaded yet
@@ -180,7 +180,7 @@ func (s *server) loadRoomPage(ctx context.Context, id bus.RoomID) (any, error) {
 
 		page.VerifyCommand = bus.Command("unibusctl room verify %s --yes", string(id))
 		if err != nil {
-			page.KeyError = term.Printable(err.Error())
+			page.KeyError = wording.Printable(err.Error())
 		}
 	}
 	return page, nil

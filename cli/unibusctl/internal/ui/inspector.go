@@ -12,7 +12,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/wire/wildcard"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 const (
@@ -43,7 +43,7 @@ func listHeaders(h nats.Header) (list [][2]string) {
 			if size > maxHeaderBytes {
 				return append(list, [2]string{"…", "more headers are not shown"})
 			}
-			list = append(list, [2]string{term.Printable(name), term.Printable(value)})
+			list = append(list, [2]string{wording.Printable(name), wording.Printable(value)})
 		}
 	}
 	return list

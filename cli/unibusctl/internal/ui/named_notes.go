@@ -7,7 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/consequence"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 // namedNote is a note about a change. The warning about a credential that stays valid also says whose it is.
@@ -63,7 +63,7 @@ func withoutNames(notes []consequence.Note) (converted []namedNote) {
 func briefToken(t bus.LoginTokenInfo) string {
 	text := "login token " + t.ID
 	if t.Name != "" {
-		text += " (" + term.Printable(t.Name) + ")"
+		text += " (" + wording.Printable(t.Name) + ")"
 	}
 	if t.Account == "" {
 		return text + " for the rooms"

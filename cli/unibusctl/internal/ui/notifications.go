@@ -8,7 +8,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 // maxNotificationLength limits the text of a notification, in characters.
@@ -33,7 +33,7 @@ func newNotification(r *room, m client.Message, position uint64, isAlert bool) *
 
 	// Use only the text of a webhook message, without the original document.
 	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
-	line := []rune(term.OneLine(string(text[:min(len(text), 10*maxNotificationLength)]))) // the first cut only limits the work for a huge message
+	line := []rune(wording.OneLine(string(text[:min(len(text), 10*maxNotificationLength)]))) // the first cut only limits the work for a huge message
 	if len(line) > maxNotificationLength {
 		line = append(line[:maxNotificationLength-1], '…')
 	}

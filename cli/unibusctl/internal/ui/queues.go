@@ -13,7 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 const (
@@ -115,7 +115,7 @@ func buildQueuesPage(rooms map[bus.RoomID]roomQueues, now time.Time) queuesPage 
 	page := queuesPage{Queues: []queueRow{}, Consumers: []consumerRow{}, Failed: []string{}}
 	for id, r := range rooms {
 		if r.err != nil {
-			page.Failed = append(page.Failed, term.Printable(fmt.Sprintf("%s: %v", id, r.err)))
+			page.Failed = append(page.Failed, wording.Printable(fmt.Sprintf("%s: %v", id, r.err)))
 			continue
 		}
 		for _, q := range r.queues {
@@ -171,8 +171,8 @@ func (s *server) loadQueuePage(ctx context.Context, route string) (any, error) {
 	list, err := s.API.DeadLetters(ctx, id, name, after, deadLettersPerPage)
 	page.Next = list.Next
 	for _, letter := range list.DeadLetters {
-		letter.Reason = term.Printable(strings.TrimPrefix(letter.Reason, "terminated: "))
-		letter.Topic = term.Printable(letter.Topic)
+		letter.Reason = wording.Printable(strings.TrimPrefix(letter.Reason, "terminated: "))
+		letter.Topic = wording.Printable(letter.Topic)
 		page.Letters = append(page.Letters, letter)
 	}
 	return page, err

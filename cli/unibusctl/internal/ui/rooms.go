@@ -15,7 +15,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 const (
@@ -423,7 +423,7 @@ func (rm *roomManager) convertMessage(m client.Message) message {
 		text = []byte(strings.ToValidUTF8(string(text), ""))
 	}
 	if utf8.Valid(text) {
-		converted.Text = term.Printable(string(text))
+		converted.Text = wording.Printable(string(text))
 	} else {
 		converted.Complete = false // binary data isn't shown
 	}

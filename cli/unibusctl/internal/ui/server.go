@@ -21,8 +21,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -79,7 +79,7 @@ type Options struct {
 type server struct {
 	Options
 	*authenticator
-	console       *term.Console
+	console       Console
 	dataChanged   *notifier // notified when messages or the cluster's state change
 	accessChanged *notifier // notified when a user's access changes
 	manager       *roomManager
@@ -95,10 +95,10 @@ type server struct {
 
 // Run serves the web UI until ctx is done or the user's identity is permanently rejected. The first line that it prints on
 // stdout is the UI's URL.
-func Run(ctx context.Context, c *term.Console, o Options) error {
+func Run(ctx context.Context, c Console, o Options) error {
 	addr, err := netip.ParseAddrPort(o.Listen)
 	if err != nil || !addr.Addr().IsLoopback() {
-		return term.Usagef("--listen %s is not a loopback address with a port, such as 127.0.0.1:8499", wording.Quote(o.Listen))
+		return clierr.Usagef("--listen %s is not a loopback address with a port, such as 127.0.0.1:8499", wording.Quote(o.Listen))
 	}
 
 	prefs, err := openPrefs(o.PrefsFile)
@@ -307,9 +307,9 @@ func (e fileNameError) Unwrap() error { return e.error }
 
 // newErrorResponse converts err for the browser, with its hint and, for an invalid file name, a valid alternative.
 func newErrorResponse(err error) *errorResponse {
-	response := &errorResponse{Code: bus.CodeOf(err), Message: term.Printable(err.Error())}
+	response := &errorResponse{Code: bus.CodeOf(err), Message: wording.Printable(err.Error())}
 	if e := new(bus.Error); errors.As(err, &e) {
-		response.Hint = term.Printable(e.Hint)
+		response.Hint = wording.Printable(e.Hint)
 	}
 	if nameErr, isNameErr := errors.AsType[fileNameError](err); isNameErr {
 		response.OtherName = bus.SuggestBlobName(nameErr.name)

@@ -14,7 +14,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/streamclient"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 const (
@@ -54,7 +54,7 @@ type storedMessage struct {
 func newStoredMessage(seq uint64, at time.Time, subject string, header nats.Header, data []byte) *storedMessage {
 	m := &storedMessage{Seq: seq, At: at, Subject: subject, Size: len(data), Headers: append([][2]string{}, listHeaders(header)...)}
 	if text, isText := truncateText(data); isText {
-		m.Text = term.Printable(text)
+		m.Text = wording.Printable(text)
 		m.Complete = len(text) == len(data)
 	} else {
 		m.Dump = hex.Dump(data[:min(len(data), maxDumpBytes)])

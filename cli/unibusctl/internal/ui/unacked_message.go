@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"unibus.internal/cli/unibusctl/internal/streamclient"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 // unackedMessage is a consumer with its oldest unacknowledged message. The complete message is included for downloading.
@@ -28,7 +28,7 @@ func readUnackedMessage(ctx context.Context, r *streamReader, in actionRequest) 
 		out.Preview = newStoredMessage(m.Seq, m.Time, m.Subject, m.Header, m.Data)
 	}
 	if err := r.CheckSkip(consumer); err != nil {
-		out.CannotSkip = term.Printable(err.Error())
+		out.CannotSkip = wording.Printable(err.Error())
 	}
 	return out, nil
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/consequence"
 	"unibus.internal/cli/unibusctl/internal/join"
@@ -124,7 +125,7 @@ func (f *permissionFlagSet) permissions() (*bus.AccountRights, error) {
 	case f.subscribeOnly:
 		permissions, err := bus.SubscribeOnlyRightsWith(fromDetailFlags)
 		if err != nil {
-			return nil, term.Usagef("--subscribe-only can't be combined with other permission flags, except --allow-subscribe '> >' or " +
+			return nil, clierr.Usagef("--subscribe-only can't be combined with other permission flags, except --allow-subscribe '> >' or " +
 				"--deny-subscribe '> >' for queue groups: remove other subject patterns, --preset, --allow-responses or --private-inbox")
 		}
 		return &permissions, nil
@@ -141,12 +142,12 @@ func (f *permissionFlagSet) permissions() (*bus.AccountRights, error) {
 // readOnlyPermissions returns the permissions of --read-only, combined with extra from the other flags.
 func (f *permissionFlagSet) readOnlyPermissions(extra bus.AccountRights) (*bus.AccountRights, error) {
 	if f.subscribeOnly {
-		return nil, term.Usagef("--read-only can't be combined with --subscribe-only. To let a read-only user subscribe " +
+		return nil, clierr.Usagef("--read-only can't be combined with --subscribe-only. To let a read-only user subscribe " +
 			"to live messages, add --allow-subscribe PATTERN")
 	}
 	permissions, err := bus.ReadOnlyRightsWith(extra)
 	if invalid, ok := errors.AsType[*bus.Error](err); ok {
-		return nil, &term.UsageError{Problem: invalid.Error(), Next: invalid.Hint}
+		return nil, &clierr.UsageError{Problem: invalid.Error(), Next: invalid.Hint}
 	}
 	return &permissions, err
 }
@@ -229,7 +230,7 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.account, bus.ParseAppAccount), cmdutil.ParseInto(&o.user, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error {
 			if c.IsSet("default") && !o.change.Default {
-				return &term.UsageError{
+				return &clierr.UsageError{
 					Problem: "this command can't clear a user's default account",
 					Next:    bus.Command("unibusctl user set %s --no-default-account", o.user),
 				}
@@ -244,7 +245,7 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 			o.change.Replace = flagChange.Replace
 
 			if o.change.FollowGroups && (o.expires != nil || o.change != bus.GrantChange{FollowGroups: true}) { // any other field that is set came from another flag
-				return term.Usagef("--follow-groups can't be combined with other flags. Run the command with only --follow-groups, then " +
+				return clierr.Usagef("--follow-groups can't be combined with other flags. Run the command with only --follow-groups, then " +
 					"run it again to set any limits")
 			}
 			if o.dryRun {

@@ -8,7 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/wording"
 )
 
@@ -31,7 +31,7 @@ func (o accountGrantOptions) request(ctx context.Context, a *cmdutil.App, b cmdu
 
 // preview returns the user's access before and after the change.
 func (o accountGrantOptions) preview(ctx context.Context, a *cmdutil.App) (preview bus.AccessPreview, err error) {
-	err = a.WithBackend(ctx, term.ChangeTimeout, func(ctx context.Context, b cmdutil.Backend) error {
+	err = a.WithBackend(ctx, dialog.ChangeTimeout, func(ctx context.Context, b cmdutil.Backend) error {
 		request, err := o.request(ctx, a, b)
 		if err == nil {
 			preview, err = b.PreviewGrant(ctx, o.account, o.user, request)

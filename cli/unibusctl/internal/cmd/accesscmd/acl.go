@@ -12,9 +12,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/wildcard"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -270,7 +270,7 @@ func aclCanICommand(a *cmdutil.App) *cli.Command {
 			cmdutil.StringArg(&o.subject), cmdutil.StringArg(&o.topic)),
 		Action: func(c *cli.Context) error {
 			if c.IsSet("queue") && (o.verb != "subscribe" || c.NArg() > 3 || !isValidSubject(o.queue, true /* allowWildcards */)) {
-				return term.Usagef("--queue takes the name of one queue group. It only applies when checking subscribe permission, and " +
+				return clierr.Usagef("--queue takes the name of one queue group. It only applies when checking subscribe permission, and " +
 					"can't be combined with the TOPIC argument")
 			}
 
@@ -278,7 +278,7 @@ func aclCanICommand(a *cmdutil.App) *cli.Command {
 			case grantcheck.IsVerb(o.verb) || c.IsSet("stream"):
 				return runACLCanIInquiry(c.Context, a, o)
 			case c.NArg() < 3:
-				return term.MissingError("SUBJECT")
+				return clierr.MissingError("SUBJECT")
 			case c.NArg() > 3:
 				return runACLCanIInRoom(c.Context, a, o)
 			}
@@ -311,7 +311,7 @@ func runACLCanI(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
 
 	// A question about rooms.
 	if o.queue != "" {
-		return term.Usagef("--queue only applies to application accounts: add --account ACCOUNT")
+		return clierr.Usagef("--queue only applies to application accounts: add --account ACCOUNT")
 	}
 
 	// Choose the rules to check. The server rewrites some published subjects before it checks permissions, so do the
@@ -409,7 +409,7 @@ func fetchAccountInfo(ctx context.Context, a *cmdutil.App, name bus.AppAccount) 
 
 func validateCanIArgs(verb, subject string) error {
 	if verb != "publish" && verb != "subscribe" {
-		return term.Usagef("invalid operation %s: expected publish, subscribe, read, write or delete", wording.Quote(verb))
+		return clierr.Usagef("invalid operation %s: expected publish, subscribe, read, write or delete", wording.Quote(verb))
 	}
 	if !isValidSubject(subject, verb == "subscribe") {
 		return bus.E(bus.Invalid, "%s is not a valid subject to %s", wording.Quote(subject), verb)
@@ -434,7 +434,7 @@ func suggestOtherSubject(a *cmdutil.App, info bus.AccessInfo, o aclCanIOptions) 
 // runACLCanIInRoom answers "acl can-i" for a topic of a room. o.subject is the room's name.
 func runACLCanIInRoom(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
 	if o.account != "" {
-		return term.Usagef("TOPIC only applies to rooms, so it can't be combined with --account")
+		return clierr.Usagef("TOPIC only applies to rooms, so it can't be combined with --account")
 	}
 	if err := validateCanIArgs(o.verb, o.topic); err != nil {
 		return err
@@ -511,9 +511,9 @@ func decideInAccount(info bus.AccessInfo, o aclCanIOptions, accountInfo bus.AppA
 
 func reportCanI(a *cmdutil.App, answer canIAnswer) error {
 	if answer.Allowed {
-		return a.ReportCheck(answer, term.ExitDone, "yes: "+answer.Reason)
+		return a.ReportCheck(answer, clierr.ExitDone, "yes: "+answer.Reason)
 	}
-	return a.ReportCheck(answer, term.ExitFailed, "no: "+answer.Reason)
+	return a.ReportCheck(answer, clierr.ExitFailed, "no: "+answer.Reason)
 }
 
 // parseRequestSubject returns the room and topic of a live request's subject.

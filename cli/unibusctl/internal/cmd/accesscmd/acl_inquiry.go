@@ -11,9 +11,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -33,7 +33,7 @@ func parseQuestion(verb, subject, stream string, account *bus.AppAccount) (grant
 			return grantcheck.Question{}, err
 		}
 		if *account != "" && *account != streamAccount {
-			return grantcheck.Question{}, term.Usagef("--stream and --account specify different accounts")
+			return grantcheck.Question{}, clierr.Usagef("--stream and --account specify different accounts")
 		}
 		*account, stream = streamAccount, name
 	}
@@ -41,13 +41,13 @@ func parseQuestion(verb, subject, stream string, account *bus.AppAccount) (grant
 	q := grantcheck.Question{Verb: grantcheck.Verb(verb), Subject: subject, Stream: stream}
 	switch {
 	case !grantcheck.IsVerb(verb):
-		return q, term.Usagef("expected read, write or delete, not %s", wording.Quote(verb))
+		return q, clierr.Usagef("expected read, write or delete, not %s", wording.Quote(verb))
 	case (subject == "") == (stream == ""):
-		return q, term.Usagef("give either a SUBJECT or --stream NAME")
+		return q, clierr.Usagef("give either a SUBJECT or --stream NAME")
 	case subject != "" && !isValidSubject(subject, true /* allowWildcards */):
-		return q, term.Usagef("%s is not a valid subject", wording.Quote(subject))
+		return q, clierr.Usagef("%s is not a valid subject", wording.Quote(subject))
 	case stream != "" && (!isValidSubject(stream, false /* allowWildcards */) || strings.ContainsAny(stream, "./")):
-		return q, term.Usagef("--stream takes the name of one stream, not %s", wording.Quote(stream))
+		return q, clierr.Usagef("--stream takes the name of one stream, not %s", wording.Quote(stream))
 	}
 	return q, nil
 }
@@ -152,7 +152,7 @@ func runACLCanIInquiry(ctx context.Context, a *cmdutil.App, o aclCanIOptions) er
 		return err
 	}
 	if o.topic != "" || (o.account == "" && strings.HasPrefix(o.subject, "room.")) {
-		return term.Usagef("read, write and delete only apply to application accounts: give one SUBJECT and --account. For a room, use " +
+		return clierr.Usagef("read, write and delete only apply to application accounts: give one SUBJECT and --account. For a room, use " +
 			"publish or subscribe")
 	}
 
@@ -220,7 +220,7 @@ func answerForUser(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, info 
 
 // reportVerdict prints the answer of "acl can-i" with its reason, and sets the matching exit code.
 func reportVerdict(a *cmdutil.App, answer grantcheck.Answer, reason string) error {
-	codes := map[grantcheck.Verdict]int{grantcheck.Yes: term.ExitDone, grantcheck.No: term.ExitFailed, grantcheck.Possibly: term.ExitUnavailable}
+	codes := map[grantcheck.Verdict]int{grantcheck.Yes: clierr.ExitDone, grantcheck.No: clierr.ExitFailed, grantcheck.Possibly: clierr.ExitUnavailable}
 	result := canIAnswer{
 		Allowed: answer.Verdict == grantcheck.Yes, Reason: reason,
 		Verdict: &answer.Verdict, Remedy: answer.Remedy, Through: answer.Through,

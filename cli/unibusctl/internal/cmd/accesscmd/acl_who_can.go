@@ -10,6 +10,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -120,7 +121,7 @@ func chooseAccount(list bus.AppAccountList, name bus.AppAccount) (bus.AppAccount
 }
 
 func missingAccountError() error {
-	return &term.UsageError{Problem: "choose an application account with --account", Next: "unibusctl account list"}
+	return &clierr.UsageError{Problem: "choose an application account with --account", Next: "unibusctl account list"}
 }
 
 // readAccessRecords reads everything that can give somebody access to an account: users, grants, tokens, invites,

@@ -13,8 +13,9 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/sig"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 )
 
 type apiOptions struct{ method, path, data string }
@@ -49,7 +50,7 @@ func runAPI(ctx context.Context, a *cmdutil.App, o apiOptions) error {
 		return err
 	}
 	return cmdutil.WithMemberClient(a, "this command only works through the API", func(m cmdutil.MemberClient) error {
-		ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+		ctx, cancel := a.WithTimeout(ctx, dialog.ChangeTimeout)
 		defer cancel()
 
 		status, header, response, err := m.API.Do(ctx, strings.ToUpper(o.method), o.path, body)
@@ -61,7 +62,7 @@ func runAPI(ctx context.Context, a *cmdutil.App, o apiOptions) error {
 		}
 
 		if status == http.StatusAccepted {
-			return bus.E(bus.Unavailable, "%w", term.ErrNotConfirmed).WithHint("repeat %s to confirm it", bus.ShellLiteral(a.Command))
+			return bus.E(bus.Unavailable, "%w", clierr.ErrNotConfirmed).WithHint("repeat %s to confirm it", bus.ShellLiteral(a.Command))
 		}
 		return client.ErrorOf(status, header, response)
 	})
@@ -90,7 +91,7 @@ func requestBody(a *cmdutil.App, data string) (body []byte, err error) {
 	case err != nil:
 		return nil, fmt.Errorf("cannot read the request body: %w", err)
 	case !json.Valid(body):
-		return nil, term.Usagef("--data is not valid JSON")
+		return nil, clierr.Usagef("--data is not valid JSON")
 	}
 	return body, nil
 }

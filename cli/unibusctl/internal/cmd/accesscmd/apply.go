@@ -13,10 +13,10 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/access"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/localfile"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/control/admin"
 )
 
@@ -75,10 +75,10 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 			o.Direct = a.Settings.Direct
 
 			if o.PruneQueues && !o.Prune {
-				return term.Usagef("--prune-queues needs --prune")
+				return clierr.Usagef("--prune-queues needs --prune")
 			}
 			if i := slices.IndexFunc(files, isStrayNumber); i >= 0 && o.Prune { // as in "--prune 5", where 5 is parsed as a file name
-				return term.Usagef("there is no file %s. If you meant this number as the value of --prune, use an equals sign: --prune=%s",
+				return clierr.Usagef("there is no file %s. If you meant this number as the value of --prune, use an equals sign: --prune=%s",
 					files[i], files[i])
 			}
 

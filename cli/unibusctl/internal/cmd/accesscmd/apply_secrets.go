@@ -5,9 +5,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/access"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/offboard"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // appliedSecrets deals with the secrets known to the users that an access file revokes, or that --prune suspends.
@@ -26,7 +26,7 @@ func (s *appliedSecrets) note(c bus.Change) {
 // settle finishes a run of "apply" that ended with applyErr, and returns the command's error.
 func (s *appliedSecrets) settle(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, f access.File, o access.ApplyOptions, applyErr error) error {
 	// While a node is down, the removals are in effect but not confirmed, and the secrets can be ended all the same.
-	isApplied := applyErr == nil || (term.ExitCode(applyErr) == term.ExitUnavailable && s.decision != "")
+	isApplied := applyErr == nil || (clierr.ExitCode(applyErr) == clierr.ExitUnavailable && s.decision != "")
 	if !isApplied || !a.Yes || o.Check || ctx.Err() != nil || !mayRemoveUsers(f, o.Prune) {
 		return applyErr
 	}
@@ -40,10 +40,10 @@ func (s *appliedSecrets) settle(ctx context.Context, a *cmdutil.App, b cmdutil.B
 	})
 
 	// A caller who may not list the users is a room's owner, who has removed none, or an admin who has just resigned.
-	if code := bus.CodeOf(err); term.ExitCode(err) == term.ExitFailed && (code == bus.Forbidden || code == bus.Unauthenticated) {
+	if code := bus.CodeOf(err); clierr.ExitCode(err) == clierr.ExitFailed && (code == bus.Forbidden || code == bus.Unauthenticated) {
 		err = nil
 		if s.hasUndecided {
-			err = bus.E(bus.Forbidden, "a removed user %w, and you are no longer an admin", term.ErrKnowsSecrets).
+			err = bus.E(bus.Forbidden, "a removed user %w, and you are no longer an admin", clierr.ErrKnowsSecrets).
 				WithHint("ask an admin to run: unibusctl user secrets")
 		}
 	}

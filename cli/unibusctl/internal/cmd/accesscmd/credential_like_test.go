@@ -35,7 +35,7 @@ func TestCopyHasFixedExpiryAndQuota(t *testing.T) {
 		"single sign-on and an expiry": {&nextSignIn, &bus.Account{Until: &fixed}, formatExpiry(&fixed)},
 	} {
 		a, _, stderr := cmdtest.NewApp()
-		a.Now = time.Now
+		a.Clock = time.Now
 		b := oneUser{user: bus.UserInfo{
 			Handle: "orders", Role: bus.Member, Status: bus.Active, Machine: true, Budget: 5, ExpiresAt: c.expiresAt, Account: c.sso,
 		}}

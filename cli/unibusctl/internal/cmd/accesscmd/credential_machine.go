@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // machineAccess is the access that "credential create" or "token create" gives a machine user.
@@ -50,9 +50,9 @@ func (m *machineAccess) applyPermissionFlags(topics *bus.TopicPermissions, permi
 	case err != nil:
 		return err
 	case m.change.Rights != nil && len(m.accounts) == 0:
-		return term.Usagef("the permission flags only apply to application accounts: add --account ACCOUNT")
+		return clierr.Usagef("the permission flags only apply to application accounts: add --account ACCOUNT")
 	case topics != nil && len(m.rooms) == 0:
-		return term.Usagef("--subscribe and --publish only apply to rooms: add --room ROOM")
+		return clierr.Usagef("--subscribe and --publish only apply to rooms: add --room ROOM")
 	}
 
 	if err := limitInvitedRooms(m.rooms, topics); err != nil {
@@ -413,7 +413,7 @@ func (s *machineSetup) unfinishedError(cause error) error {
 
 	// Report any cause that counts as a temporary outage, such as a timeout, as Unavailable.
 	code := bus.CodeOf(cause)
-	if term.ExitCode(cause) == term.ExitUnavailable {
+	if clierr.ExitCode(cause) == clierr.ExitUnavailable {
 		code = bus.Unavailable
 	}
 	return bus.E(code, "setup failed partway: machine user %s exists, but has no credential that works: %w",

@@ -7,6 +7,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -36,7 +37,7 @@ func EnvCommand(a *cmdutil.App) *cli.Command {
 // instead.
 func runEnv(a *cmdutil.App, shell bool) error {
 	if shell && a.JSON {
-		return term.Usagef("set --shell or --json, not both")
+		return clierr.Usagef("set --shell or --json, not both")
 	}
 
 	cmdutil.WarnIfNATSVarsSet(a)
@@ -85,7 +86,7 @@ func loadClientSettings(a *cmdutil.App) (c clientSettings, err error) {
 	}
 	for _, file := range []*string{&c.CA, &c.Identity} {
 		if a.IsStdin(*file) {
-			return c, term.Usagef("a NATS client needs the paths of your key and CA files, so they can't be read from stdin (-)")
+			return c, clierr.Usagef("a NATS client needs the paths of your key and CA files, so they can't be read from stdin (-)")
 		}
 		if file == &c.CA && c.CA == bus.SystemCA { // a keyword, not a path
 			continue

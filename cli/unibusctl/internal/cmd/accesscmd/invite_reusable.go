@@ -11,8 +11,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -58,9 +58,9 @@ func (r *reuseFlags) settings() (*bus.InviteReuse, error) {
 	case *r == reuseFlags{}:
 		return nil, nil
 	case r.uses == 0:
-		return nil, term.Usagef("--handles, --reclaim-after and --expire-absent are for a reusable invite: add --uses N")
+		return nil, clierr.Usagef("--handles, --reclaim-after and --expire-absent are for a reusable invite: add --uses N")
 	case r.handles == "":
-		return nil, term.Usagef("a reusable invite needs a pattern for its hosts' usernames: add --handles 'web-*'")
+		return nil, clierr.Usagef("a reusable invite needs a pattern for its hosts' usernames: add --handles 'web-*'")
 	}
 	return &bus.InviteReuse{
 		MaxUses: r.uses, Handles: r.handles,
@@ -95,9 +95,9 @@ func (f *invitedAccountFlags) addTo(invite *bus.NewInvite) error {
 	case err != nil:
 		return err
 	case len(f.accounts) == 0 && permissions != nil:
-		return term.Usagef("the permission flags only apply to application accounts: add --account ACCOUNT")
+		return clierr.Usagef("the permission flags only apply to application accounts: add --account ACCOUNT")
 	case f.isDefault && len(f.accounts) != 1:
-		return term.Usagef("--default needs exactly one --account")
+		return clierr.Usagef("--default needs exactly one --account")
 	case f.isDefault:
 		invite.DefaultAccount = f.accounts[0]
 	}
@@ -117,7 +117,7 @@ func limitInvitedRooms(rooms []bus.InvitedRoom, topics *bus.TopicPermissions) er
 		return nil
 	}
 	if len(rooms) == 0 {
-		return term.Usagef("--subscribe and --publish only apply to rooms: add --room ROOM")
+		return clierr.Usagef("--subscribe and --publish only apply to rooms: add --room ROOM")
 	}
 
 	// Give the publish patterns only to the rooms where the user may publish. If there is no such room, the patterns
@@ -283,7 +283,7 @@ func inviteRenewCommand(a *cmdutil.App) *cli.Command {
 // runInviteRenew asks for confirmation, replaces a reusable invite's token, and prints the new join command.
 func runInviteRenew(ctx context.Context, a *cmdutil.App, id string, renewal bus.InviteRenewal) error {
 	if renewal.TTL < bus.MinInviteTTL || renewal.TTL > bus.MaxReusableInviteTTL {
-		return term.Usagef("a reusable invite must be valid for 1m to 365d (one minute to one year)")
+		return clierr.Usagef("a reusable invite must be valid for 1m to 365d (one minute to one year)")
 	}
 
 	caPin, err := cmdutil.CAPin(ctx, a)

@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/consequence"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -55,7 +56,7 @@ func (o *issuerOptions) flags() []cli.Flag {
 // come from a file, or are fetched by the nodes with an optional CA.
 func (o *issuerOptions) applyTo(c *cli.Context, s bus.IssuerSettings) (_ bus.IssuerSettings, err error) {
 	if c.IsSet("keys") && (o.fetch || c.IsSet("issuer-ca")) {
-		return s, term.Usagef("--keys supplies the keys from a file, so it can't be combined with --fetch or --issuer-ca")
+		return s, clierr.Usagef("--keys supplies the keys from a file, so it can't be combined with --fetch or --issuer-ca")
 	}
 
 	s.URL = cmp.Or(o.url, s.URL)
@@ -141,7 +142,7 @@ func issuerSetCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.name, bus.ParseIssuerName)),
 		Action: func(c *cli.Context) error {
 			if !o.fetch && !slices.ContainsFunc([]string{"keys", "issuer-ca", "issuer-url"}, c.IsSet) {
-				return term.Usagef("specify what to change with --keys, --fetch, --issuer-ca or --issuer-url")
+				return clierr.Usagef("specify what to change with --keys, --fetch, --issuer-ca or --issuer-url")
 			}
 
 			current, err := findIssuer(c.Context, a, o.name)
@@ -279,7 +280,7 @@ func issuerShowCommand(a *cmdutil.App) *cli.Command {
 			if issuer.FetchedAt != nil {
 				fields.Add("fetched", wording.FormatTime(issuer.FetchedAt))
 			}
-			fields.Add("fetch error", term.OneLine(issuer.FetchError))
+			fields.Add("fetch error", wording.OneLine(issuer.FetchError))
 			fields.Add("logins", issuer.Logins)
 			fields.Add("audiences", issuer.Audience("MACHINE", "NAME"))
 			fields.Add("changed", wording.FormatTime(&issuer.ChangedAt))

@@ -17,7 +17,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/join"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
@@ -101,7 +103,7 @@ func JoinCommand(a *cmdutil.App) *cli.Command {
 				return errJoinDirect
 			}
 			if session.URLs == "" && inviteFile != "" {
-				return term.Usagef("URL is missing")
+				return clierr.Usagef("URL is missing")
 			}
 			if session.URLs == "" {
 				return signInAgain(c.Context, a, &session, dryRun)
@@ -145,14 +147,14 @@ func JoinCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-var errJoinDirect = &term.UsageError{Problem: "join only works through the API: run the command without --direct. If the API is " +
+var errJoinDirect = &clierr.UsageError{Problem: "join only works through the API: run the command without --direct. If the API is " +
 	"down, register the user's key directly instead", Next: "unibusctl --direct user add"}
 
 // signInAgain repeats the single sign-on for the user of an existing profile.
 func signInAgain(ctx context.Context, a *cmdutil.App, session *join.Session, dryRun bool) error {
 	p := a.Settings.Profile
 	if p.Dir == "" { // without a profile there is no known cluster, so the command needs its URL argument
-		return term.Usagef("URL is missing")
+		return clierr.Usagef("URL is missing")
 	}
 	session.Profile = p
 	session.URLs = strings.Join(p.APIURLs, ",")
@@ -216,7 +218,7 @@ func planJoin(a *cmdutil.App, session *join.Session) error {
 // isLast says that no retry will follow. On earlier attempts, a registration that not all nodes have confirmed is an
 // error, so that the caller retries.
 func runJoin(parent context.Context, a *cmdutil.App, session *join.Session, isLast bool) error {
-	ctx, cancel := a.WithTimeout(parent, term.ChangeTimeout)
+	ctx, cancel := a.WithTimeout(parent, dialog.ChangeTimeout)
 	defer func() { cancel() }() // a closure, because cancel may be replaced below
 	if err := session.SaveCA(ctx); err != nil {
 		return err
@@ -252,7 +254,7 @@ func runJoin(parent context.Context, a *cmdutil.App, session *join.Session, isLa
 			return err
 		}
 		cancel()
-		ctx, cancel = a.WithTimeout(parent, term.ChangeTimeout)
+		ctx, cancel = a.WithTimeout(parent, dialog.ChangeTimeout)
 		result, err = session.SignIn(ctx, api, authorization)
 	}
 	if err != nil {
@@ -343,7 +345,7 @@ func printJoinResult(a *cmdutil.App, result join.Result, profileDir string) erro
 	}
 
 	if !result.Change.Verified {
-		return bus.E(bus.Unavailable, "%s: %w", result.Change.What, term.ErrNotConfirmed).WithHint("repeat %s to confirm it",
+		return bus.E(bus.Unavailable, "%s: %w", result.Change.What, clierr.ErrNotConfirmed).WithHint("repeat %s to confirm it",
 			bus.ShellLiteral(a.Command))
 	}
 	return nil
@@ -451,7 +453,7 @@ func runUserContext(ctx context.Context, a *cmdutil.App, o userContextOptions) e
 	}
 
 	if natsContext.NKey == "" {
-		return &term.UsageError{Problem: "no seed file for " + label + ": set --ops-seed FILE"}
+		return &clierr.UsageError{Problem: "no seed file for " + label + ": set --ops-seed FILE"}
 	}
 	return writeNATSContext(a, natsContext, label, o.name, o.makeDefault)
 }

@@ -8,9 +8,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/join"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/wording"
 )
@@ -29,7 +29,7 @@ func isUnattended(a *cmdutil.App, c *cli.Context) bool {
 func findInviteToken(a *cmdutil.App, argument, file string) (string, error) {
 	switch {
 	case argument != "" && file != "":
-		return "", term.Usagef("give the invite as an argument or with --invite-file, not both")
+		return "", clierr.Usagef("give the invite as an argument or with --invite-file, not both")
 	case file != "":
 		text, err := bus.ReadSecret(file)
 		if err != nil && bus.CodeOf(err) == bus.Internal { // Internal means a plain I/O error
@@ -50,7 +50,7 @@ func findInviteToken(a *cmdutil.App, argument, file string) (string, error) {
 func parseInviteFrom(source, text string) (string, error) {
 	token, err := join.ParseInvite(text)
 	if err != nil {
-		return "", &term.UsageError{
+		return "", &clierr.UsageError{
 			Problem: source + " holds no invite: it must contain only the token that begins with ubi_",
 			Next:    "copy just that token from the join command you were sent",
 		}

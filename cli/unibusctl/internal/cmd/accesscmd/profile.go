@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -127,7 +128,7 @@ func runProfileSave(a *cmdutil.App, name string) error {
 	// Store absolute paths. The CA setting "system" is not a path.
 	for _, file := range []*string{&profile.CA, &profile.Identity, &profile.Trust, &profile.OpsSeed} {
 		if a.IsStdin(*file) {
-			return term.Usagef("a profile stores file names, so its key and CA can't be read from stdin (-)")
+			return clierr.Usagef("a profile stores file names, so its key and CA can't be read from stdin (-)")
 		}
 		if *file != "" && (file != &profile.CA || profile.CA != bus.SystemCA) {
 			if *file, err = filepath.Abs(*file); err != nil {
@@ -179,7 +180,7 @@ func natsURLsToKeep(a *cmdutil.App) []string {
 func checkAPIURLs(urls string) error {
 	for _, raw := range nodes.SplitURLs(urls) {
 		if host := strings.TrimPrefix(raw, "https://"); host != raw && strings.Count(host, ":") > 1 && !strings.ContainsAny(host, "[@") {
-			return term.Usagef("%s is not a valid API address: an IPv6 address needs brackets, as in https://[2001:db8::1]:8470", wording.Quote(raw))
+			return clierr.Usagef("%s is not a valid API address: an IPv6 address needs brackets, as in https://[2001:db8::1]:8470", wording.Quote(raw))
 		}
 	}
 	return nil

@@ -11,9 +11,11 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/join"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 // SSOCommand returns the "sso" command.
@@ -39,7 +41,7 @@ func SSOCommand(a *cmdutil.App) *cli.Command {
 // It prints a report, and returns an error if the settings don't work.
 func runSSOTest(ctx context.Context, a *cmdutil.App, file string) error {
 	if a.Settings.Direct {
-		return &term.UsageError{Problem: "this test only works through the API: run the command without --direct", Next: a.Command}
+		return &clierr.UsageError{Problem: "this test only works through the API: run the command without --direct", Next: a.Command}
 	}
 
 	settings, err := loadSSOSettings(ctx, a, file)
@@ -70,7 +72,7 @@ func runSSOTest(ctx context.Context, a *cmdutil.App, file string) error {
 		return err
 	}
 
-	if slices.ContainsFunc(report.Findings, func(f join.SSOFinding) bool { return f.Severity == term.Critical }) {
+	if slices.ContainsFunc(report.Findings, func(f join.SSOFinding) bool { return f.Severity == diag.Critical }) {
 		return bus.E(bus.Conflict, "single sign-on does not work with these settings").WithHint("make the fixes above, and repeat the test")
 	}
 	a.Infof("single sign-on works with these settings; nothing was changed")
@@ -142,7 +144,7 @@ func printClaims(a *cmdutil.App, title string, claims map[string]any) error {
 			data, _ := json.Marshal(claims[name]) // it was parsed from JSON
 			value = string(data)
 		}
-		fields = append(fields, [2]string{"  " + term.OneLine(name), value})
+		fields = append(fields, [2]string{"  " + wording.OneLine(name), value})
 	}
 
 	return cmp.Or(a.Printf("%s:", title), a.PrintFields(fields), a.PrintText("\n"))

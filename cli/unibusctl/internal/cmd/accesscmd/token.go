@@ -11,6 +11,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/consequence"
 	"unibus.internal/cli/unibusctl/internal/localfile"
@@ -92,15 +93,15 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 			hasMachine := o.machine.username != ""
 			switch {
 			case hasMachine && (o.user != "" || o.forRooms):
-				return term.Usagef("the MACHINE argument can't be combined with --user or --rooms. To create a token that lets a machine " +
+				return clierr.Usagef("the MACHINE argument can't be combined with --user or --rooms. To create a token that lets a machine " +
 					"user access rooms, use --rooms --user MACHINE")
 			case !hasMachine && o.machine.change.Rights != nil:
-				return term.Usagef("the permission flags only apply when you create a new MACHINE user along with the token. A token for an " +
+				return clierr.Usagef("the permission flags only apply when you create a new MACHINE user along with the token. A token for an " +
 					"existing user always has that user's permissions")
 			case o.forRooms == (o.token.Account != ""): // both or neither
-				return term.Usagef("a login token needs either --account ACCOUNT or --rooms")
+				return clierr.Usagef("a login token needs either --account ACCOUNT or --rooms")
 			case o.user == "" && !hasMachine && a.Settings.Direct:
-				return term.Usagef("with --direct, you must specify the machine user: add --user USER")
+				return clierr.Usagef("with --direct, you must specify the machine user: add --user USER")
 			}
 
 			if hasMachine {

@@ -4,26 +4,26 @@ import (
 	"context"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/siteconf"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // checkLeafUsage validates the arguments and flags of "token create --leaf".
 func (o tokenCreateOptions) checkLeafUsage() error {
 	switch {
 	case !o.token.Leaf: // "token create" also gets here with --mqtt alone
-		return term.Usagef("--mqtt requires --leaf")
+		return clierr.Usagef("--mqtt requires --leaf")
 	case o.user == "":
-		return term.Usagef("--leaf needs a username for the leaf node: token create MACHINE --leaf")
+		return clierr.Usagef("--leaf needs a username for the leaf node: token create MACHINE --leaf")
 	case o.user == bus.HubDomain:
-		return term.Usagef("a leaf node cannot be called %s, because that name is the cluster's JetStream domain", bus.HubDomain)
+		return clierr.Usagef("a leaf node cannot be called %s, because that name is the cluster's JetStream domain", bus.HubDomain)
 	case o.machine.change.Rights != nil && o.machine.change.Rights.Mode != bus.AccountFull:
-		return term.Usagef("nats-server can't enforce limited rights on a leaf node. To restrict a less trusted leaf node, give it an " +
+		return clierr.Usagef("nats-server can't enforce limited rights on a leaf node. To restrict a less trusted leaf node, give it an " +
 			"account of its own")
 	case o.out == "" || o.out == "-":
-		return term.Usagef("--leaf needs --out DIR, a new directory for the leaf node's configuration")
+		return clierr.Usagef("--leaf needs --out DIR, a new directory for the leaf node's configuration")
 	case localfile.Exists(o.out):
 		return bus.E(bus.Conflict, "the --out path %s already exists, and won't be overwritten because it may hold another token", o.out).
 			WithHint("choose another path for --out, or move the existing one out of the way")

@@ -69,7 +69,7 @@ func TestNewTokenMachineReportsItsAccess(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			a, _, stderr := cmdtest.NewApp()
 			a.Rand = rand.Reader
-			a.Now = time.Now
+			a.Clock = time.Now
 			m := machineAccess{username: "ci", accounts: []bus.AppAccount{"shop"}}
 			if err := m.applyPermissionFlags(nil /* topics */, &c.flags); err != nil {
 				t.Fatal(err)

@@ -9,7 +9,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -104,7 +103,7 @@ func printTokenConnections(a *cmdutil.App, token bus.LoginTokenInfo, connections
 func printConnectionsToClose(a *cmdutil.App, connections []bus.ConnectionInfo, missing []string) {
 	const maxListed = 5
 	for _, c := range connections[:min(len(connections), maxListed)] {
-		a.Infof("- %s from %s", term.OneLine(cmdutil.DescribeClient(c)), c.Address)
+		a.Infof("- %s from %s", wording.OneLine(cmdutil.DescribeClient(c)), c.Address)
 	}
 	if len(connections) > maxListed {
 		a.Infof("- and %d more", len(connections)-maxListed)

@@ -10,10 +10,10 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/siteconf"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -161,7 +161,7 @@ func rotateLeafToken(
 	ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o tokenRotateOptions, account bus.AppAccount,
 ) (rotated bus.RotatedToken, err error) {
 	if !o.hasOutPath() || localfile.Exists(o.out) {
-		return rotated, term.Usagef("token %s is for a leaf node, so it needs --out DIR, a new directory for the leaf node's configuration", o.id)
+		return rotated, clierr.Usagef("token %s is for a leaf node, so it needs --out DIR, a new directory for the leaf node's configuration", o.id)
 	}
 
 	var site siteconf.Site

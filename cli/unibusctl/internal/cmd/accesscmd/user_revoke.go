@@ -8,6 +8,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/consequence"
 	"unibus.internal/cli/unibusctl/internal/offboard"
@@ -46,7 +47,7 @@ func userRevokeCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error {
 			if _, err := bus.ParseHandle(o.user); o.onlyThisKey && err == nil {
-				return &term.UsageError{
+				return &clierr.UsageError{
 					Problem: "--only-this-key needs a key: specify the user by public key instead of by username",
 					Next:    "unibusctl user show " + o.user,
 				}

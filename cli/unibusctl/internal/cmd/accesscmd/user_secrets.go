@@ -9,6 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/consequence"
 	"unibus.internal/cli/unibusctl/internal/offboard"
@@ -37,9 +38,9 @@ func userSecretsCommand(a *cmdutil.App) *cli.Command {
 		Action: func(c *cli.Context) error {
 			switch {
 			case end && keep:
-				return term.Usagef("--end and --keep can't be combined")
+				return clierr.Usagef("--end and --keep can't be combined")
 			case (end || keep) && user == "":
-				return term.MissingError("USER")
+				return clierr.MissingError("USER")
 			case keep:
 				return a.MakeChange(c.Context, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) { return offboard.Keep(ctx, b, user) })
 			case end:

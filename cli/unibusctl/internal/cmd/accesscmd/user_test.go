@@ -18,7 +18,7 @@ import (
 func TestEffectiveStatusUsesClusterClock(t *testing.T) {
 	a, _, _ := cmdtest.NewApp()
 	now := time.Date(2027, 1, 10, 12, 0, 0, 0, time.UTC)
-	a.Now = func() time.Time { return now }
+	a.Clock = func() time.Time { return now }
 	a.ClockOffset.Store(int64(-time.Hour))
 	past, soon := now.Add(-2*time.Hour), now.Add(-time.Minute)
 	for want, users := range map[string][]bus.UserInfo{
@@ -54,7 +54,7 @@ func (b openInviteBackend) Invites(context.Context) ([]bus.InviteInfo, error) {
 func TestDryRunOnAWrongClock(t *testing.T) {
 	a, _, _ := cmdtest.NewApp()
 	now, zoe := time.Date(2027, 1, 10, 12, 0, 0, 0, time.UTC), bus.Handle("zoe")
-	a.Now = func() time.Time { return now }
+	a.Clock = func() time.Time { return now }
 	a.ClockOffset.Store(int64(-time.Hour))
 	for at, future := range map[time.Time]bool{now.Add(-50 * time.Minute): true, now.Add(-70 * time.Minute): false} {
 		if err := validateUserChange(t.Context(), a, openInviteBackend{}, bus.UserInfo{},

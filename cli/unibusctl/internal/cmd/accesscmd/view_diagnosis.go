@@ -8,7 +8,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -44,7 +43,7 @@ func printDiagnosedUser(a *cmdutil.App, u bus.UserDetail, diagnosis bus.UserDiag
 		losesMessages := event.Reason == "slow_consumer" || event.Reason == bus.NoRepliesReason
 		isProblem := event.Kind == bus.Refusal || losesMessages || (isLeafLink && !event.Routine)
 		if isProblem && cmdutil.ClusterNow(a).Sub(event.Last) < cmdutil.RecentProblemAge {
-			a.Infof("%s", term.OneLine(fmt.Sprintf("%s: %s. %s %s", cmdutil.EventLabel(event), cmdutil.DescribeEvent(a, event), event.Advice, event.Next)))
+			a.Infof("%s", wording.OneLine(fmt.Sprintf("%s: %s. %s %s", cmdutil.EventLabel(event), cmdutil.DescribeEvent(a, event), event.Advice, event.Next)))
 		}
 	}
 	return nil

@@ -56,8 +56,8 @@ func TestDiagnosisInPipe(t *testing.T) {
 	u, d := fixtureDiagnosis()
 	before, want, _ := cmdtest.NewApp()
 	a, got, stderr := cmdtest.NewApp()
-	before.Now = func() time.Time { return cmdtest.Now }
-	a.Now = before.Now
+	before.Clock = func() time.Time { return cmdtest.Now }
+	a.Clock = before.Now
 	if printUser(before, u, nil) != nil || printDiagnosedUser(a, u, d) != nil || got.String() != want.String() {
 		t.Errorf("stdout is\n%s\nwant\n%s", got, want)
 	}

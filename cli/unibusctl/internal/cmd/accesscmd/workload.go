@@ -12,6 +12,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
@@ -75,7 +76,7 @@ func workloadCreateCommand(a *cmdutil.App) *cli.Command {
 				return err
 			}
 			if rule.Issuer == "" || rule.Account == "" {
-				return term.Usagef("a workload login needs --issuer ISSUER, --account ACCOUNT and --claim NAME=VALUE")
+				return clierr.Usagef("a workload login needs --issuer ISSUER, --account ACCOUNT and --claim NAME=VALUE")
 			}
 			rule.MaxSessionSeconds = int64(maxSession / time.Second)
 			return runWorkloadCreate(c.Context, a, ref, rule, replace)
@@ -387,5 +388,5 @@ func printWorkloadTest(a *cmdutil.App, result bus.WorkloadTest) error {
 	if result.Temporary {
 		outcome = "can't be accepted right now, so a client that uses it would retry"
 	}
-	return bus.E(bus.Conflict, "the token %s: %s", outcome, term.OneLine(result.Detail)).WithHint("%s", bus.ShellLiteral(result.Hint))
+	return bus.E(bus.Conflict, "the token %s: %s", outcome, wording.OneLine(result.Detail)).WithHint("%s", bus.ShellLiteral(result.Hint))
 }

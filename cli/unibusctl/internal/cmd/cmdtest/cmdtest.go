@@ -20,7 +20,7 @@ func NewApp() (a *cmdutil.App, stdout, stderr *bytes.Buffer) {
 	stdout, stderr = new(bytes.Buffer), new(bytes.Buffer)
 	return &cmdutil.App{
 		In: strings.NewReader(""), Out: term.NewScreen(stdout), Err: term.NewScreen(stderr),
-		Getenv: func(string) string { return "" },
+		Env: func(string) string { return "" },
 	}, stdout, stderr
 }
 
@@ -39,7 +39,7 @@ func NewTerminalApp() (a *cmdutil.App, screen *bytes.Buffer) {
 	a, screen, _ = NewApp()
 	a.Out = term.NewTerminalScreen(screen, 80)
 	a.Err = term.NewTerminalScreen(screen, 80)
-	a.Now = func() time.Time { return Now }
+	a.Clock = func() time.Time { return Now }
 	return a, screen
 }
 

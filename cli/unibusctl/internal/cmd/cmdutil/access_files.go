@@ -6,7 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/access"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/internal/wording"
 )
 
@@ -16,7 +16,7 @@ func ReadAccessFiles(a *App, names []string) (access.File, error) {
 	var parts []access.File
 	for i, name := range names {
 		if slices.Contains(names[:i], name) {
-			return access.File{}, term.Usagef("the file %s is given twice", wording.Quote(name))
+			return access.File{}, clierr.Usagef("the file %s is given twice", wording.Quote(name))
 		}
 		part, err := ReadAccessFile(a, name)
 		if err != nil {

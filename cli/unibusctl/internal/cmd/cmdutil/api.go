@@ -10,17 +10,18 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/sig"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 )
 
 // OpenAPI returns an API client that acts as the --identity user. It does not connect, so a missing setting is reported before
 // any request is sent.
 func (a *App) OpenAPI() (*client.Client, error) {
 	if !a.HasIdentity() {
-		return nil, &term.UsageError{
+		return nil, &clierr.UsageError{
 			Problem: "there is no identity: join a cluster, or set --identity FILE",
 			Next:    "run the command from your invite: unibusctl join ...",
-			Kind:    term.MissingProfile,
+			Kind:    clierr.MissingProfile,
 		}
 	}
 
@@ -33,9 +34,9 @@ func (a *App) OpenAPI() (*client.Client, error) {
 
 // MissingCAError returns the usage error for a missing --ca setting.
 func MissingCAError() error {
-	return &term.UsageError{
+	return &clierr.UsageError{
 		Problem: "no CA certificate is configured, so the cluster's TLS certificates can't be verified: set --ca FILE or UNIBUS_CA",
-		Next:    "unibusctl env", Kind: term.MissingProfile,
+		Next:    "unibusctl env", Kind: clierr.MissingProfile,
 	}
 }
 
@@ -69,7 +70,7 @@ func NewClient(a *App, cfg client.Config, hint string) (*client.Client, error) {
 	cfg.OnClock = a.recordClockOffset
 	c, err := client.New(cfg)
 	if err != nil {
-		return nil, &term.UsageError{Problem: err.Error(), Next: hint}
+		return nil, &clierr.UsageError{Problem: err.Error(), Next: hint}
 	}
 	return c, nil
 }
@@ -128,7 +129,7 @@ func WithQueueAPI(a *App, do func(*client.Client) error) error {
 func WatchAPI(ctx context.Context, a *App, show func(context.Context, *client.Client) error) error {
 	return WithQueueAPI(a, func(api *client.Client) error { // despite its name, this just opens an API client for the user
 		return a.Watch(ctx, func() error {
-			ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+			ctx, cancel := a.WithTimeout(ctx, dialog.ChangeTimeout)
 			defer cancel()
 			return show(ctx, api)
 		})
@@ -139,7 +140,7 @@ func WatchAPI(ctx context.Context, a *App, show func(context.Context, *client.Cl
 // API.
 func RequireAPI(a *App) error {
 	if a.Settings.Direct {
-		return &term.UsageError{Problem: "this command must run as your own user, through the API: run the command without --direct", Next: a.Command}
+		return &clierr.UsageError{Problem: "this command must run as your own user, through the API: run the command without --direct", Next: a.Command}
 	}
 	return nil
 }

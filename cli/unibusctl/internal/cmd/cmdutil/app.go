@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -30,8 +31,8 @@ type App struct {
 // SuggestInstead returns err with the explanation why appended, and with command as its hint. It is for a user who has
 // given a file that belongs to a different command. The exit code stays the same.
 func SuggestInstead(err error, why, command string) error {
-	if usage := new(term.UsageError); errors.As(err, &usage) {
-		return &term.UsageError{Problem: usage.Problem + "; " + why, Next: command}
+	if usage := new(clierr.UsageError); errors.As(err, &usage) {
+		return &clierr.UsageError{Problem: usage.Problem + "; " + why, Next: command}
 	}
 	return bus.E(bus.CodeOf(err), "%w; %s", err, why).WithHint("%s", bus.ShellLiteral(command))
 }

@@ -11,6 +11,6 @@ import (
 func testApp() (a *App, out, errw *bytes.Buffer) {
 	out, errw = new(bytes.Buffer), new(bytes.Buffer)
 	return &App{
-		In: strings.NewReader(""), Out: term.NewScreen(out), Err: term.NewScreen(errw), Getenv: func(string) string { return "" },
+		In: strings.NewReader(""), Out: term.NewScreen(out), Err: term.NewScreen(errw), Env: func(string) string { return "" },
 	}, out, errw
 }

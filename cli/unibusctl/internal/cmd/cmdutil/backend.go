@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/offboard"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/control/admin"
 )
 
@@ -77,7 +77,7 @@ func (a *App) WithBackend(ctx context.Context, timeout time.Duration, do func(ct
 
 // ReadBackend opens the backend and calls do with the timeout for read-only commands.
 func (a *App) ReadBackend(ctx context.Context, do func(ctx context.Context, b Backend) error) error {
-	return a.WithBackend(ctx, term.ReadTimeout, do)
+	return a.WithBackend(ctx, dialog.ReadTimeout, do)
 }
 
 // QueryBackend runs a read-only query on the backend and returns its result.

@@ -11,7 +11,7 @@ import (
 func TestParseTimeOrDuration(t *testing.T) {
 	a, _, _ := testApp()
 	now := time.Date(2027, 1, 10, 12, 0, 0, 0, time.UTC)
-	a.Now = func() time.Time { return now }
+	a.Clock = func() time.Time { return now }
 	for _, tt := range []struct {
 		s    string
 		sign int
@@ -53,7 +53,7 @@ func (b slowClockBackend) Me(context.Context) (bus.UserDetail, error) {
 func TestDeadlinesOnAWrongClock(t *testing.T) {
 	a, _, _ := testApp()
 	now := time.Date(2027, 1, 10, 12, 0, 0, 0, time.UTC)
-	a.Now = func() time.Time { return now }
+	a.Clock = func() time.Time { return now }
 	for spec, want := range map[string]struct {
 		end  time.Time
 		left time.Duration

@@ -9,7 +9,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/wording"
 )
 
@@ -61,7 +62,7 @@ func (a *App) ApplyChange(
 		afterChange(ctx, b)
 
 		unconfirmedHint := bus.Command("repeat %s to confirm it", bus.ShellLiteral(a.Command))
-		switch strings.TrimPrefix(a.Command, term.Program+" ") {
+		switch strings.TrimPrefix(a.Command, dialog.Program+" ") {
 		case "bootstrap", "user add": // these commands can't be repeated
 			unconfirmedHint = statusHint
 		case "room create": // the owner is added last, and only the same command completes the room
@@ -89,7 +90,7 @@ func CheckConfirmed(c bus.Change, hint string) error {
 		if len(c.Unproven) > 0 {
 			where = " on " + strings.Join(c.Unproven, ", ")
 		}
-		return &UnconfirmedError{bus.E(bus.Unavailable, "%s: %w%s: revision %d; %s", c.What, term.ErrNotConfirmed, where, c.Revision, c.Congestion).
+		return &UnconfirmedError{bus.E(bus.Unavailable, "%s: %w%s: revision %d; %s", c.What, clierr.ErrNotConfirmed, where, c.Revision, c.Congestion).
 			WithHint("to find the clients that congest the link, run unibusctl conn list --busiest; %s", bus.ShellLiteral(hint))}
 	case len(c.Unproven) > 0:
 		// These nodes haven't confirmed that they closed the affected connections.
@@ -97,10 +98,10 @@ func CheckConfirmed(c bus.Change, hint string) error {
 			hint += bus.Command("; only if the node is switched off permanently: unibusctl cluster forget %s", node)
 		}
 		return &UnconfirmedError{bus.E(bus.Unavailable, "%s: %w on %s: revision %d, closed %d, servers %s",
-			c.What, term.ErrNotConfirmed, strings.Join(c.Unproven, ", "), c.Revision, c.Closed, c.Servers).WithHint("%s", bus.ShellLiteral(hint))}
+			c.What, clierr.ErrNotConfirmed, strings.Join(c.Unproven, ", "), c.Revision, c.Closed, c.Servers).WithHint("%s", bus.ShellLiteral(hint))}
 	case !c.Verified: // some services haven't confirmed the change
 		return &UnconfirmedError{bus.E(bus.Unavailable, "%s: %w: revision %d, still waiting for %s",
-			c.What, term.ErrNotConfirmed, c.Revision, strings.Join(c.Waiting, ", ")).WithHint("%s", bus.ShellLiteral(hint))}
+			c.What, clierr.ErrNotConfirmed, c.Revision, strings.Join(c.Waiting, ", ")).WithHint("%s", bus.ShellLiteral(hint))}
 	}
 	return nil
 }
@@ -120,7 +121,7 @@ func (a *App) RunWithInterruptGrace(
 	defer b.Close()
 
 	// ctx is canceled only some time after parent, which the interrupt cancels.
-	ctx, cancel := a.WithTimeout(context.WithoutCancel(parent), term.ChangeTimeout)
+	ctx, cancel := a.WithTimeout(context.WithoutCancel(parent), dialog.ChangeTimeout)
 	defer cancel()
 	stopWatchingInterrupt := context.AfterFunc(parent, func() { time.AfterFunc(interruptGracePeriod, cancel) })
 	err = do(ctx, b)
@@ -135,7 +136,7 @@ func (a *App) RunWithInterruptGrace(
 	}
 
 	// OutcomeError keeps this error from being reported as a plain interrupt.
-	return &term.OutcomeError{Err: err}
+	return &clierr.OutcomeError{Err: err}
 }
 
 // UnconfirmedError reports a change that is committed, but not confirmed on all nodes.

@@ -11,7 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/sig"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 )
 
 // This file lets a credential (a key plus connection settings, in one string) replace a profile. Its key and CA stay in
@@ -97,9 +97,9 @@ func (a *App) Signer() (*sig.Identity, error) {
 func RequireProfileFiles(a *App, what string) error {
 	switch {
 	case a.UsesCredentialKey():
-		return &term.UsageError{Problem: what + " needs your key in a file, and a credential is never written to one", Next: "unibusctl help ci"}
+		return &clierr.UsageError{Problem: what + " needs your key in a file, and a credential is never written to one", Next: "unibusctl help ci"}
 	case bus.IsInlineCA(a.Settings.CA):
-		return &term.UsageError{Problem: what + " needs the CA in a file: set --ca FILE", Next: "unibusctl env"}
+		return &clierr.UsageError{Problem: what + " needs the CA in a file: set --ca FILE", Next: "unibusctl env"}
 	}
 	return nil
 }
@@ -150,17 +150,17 @@ func isReadOnce(path string) bool {
 
 // ExplainMissingProfile rewrites a usage error about a missing key or CA for a user who has no profile at all. It
 // points out a credential that is in the wrong environment variable, or else lists the ways to get a profile.
-func ExplainMissingProfile(a *App, usage *term.UsageError) *term.UsageError {
+func ExplainMissingProfile(a *App, usage *clierr.UsageError) *clierr.UsageError {
 	for _, line := range a.Environ {
 		if name, value, _ := strings.Cut(line, "="); name != client.CredentialVariable && bus.ContainsCredential(value) {
-			return &term.UsageError{
+			return &clierr.UsageError{
 				Problem: usage.Problem + ". " + name + " has a credential, which belongs in " + client.CredentialVariable,
 				Next:    "unibusctl help ci",
 			}
 		}
 	}
 
-	return &term.UsageError{
+	return &clierr.UsageError{
 		Problem: usage.Problem,
 		Next:    "unibusctl join, with the line of your invite; unibusctl local up, for a cluster of your own; in CI, set " + client.CredentialVariable,
 	}

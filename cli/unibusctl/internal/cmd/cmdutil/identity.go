@@ -6,8 +6,8 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // MakeIdentity generates a user key, writes its seed to path ("-" for stdout), and returns the public key. With force
@@ -60,7 +60,7 @@ func UserKeyOf(pair nkeys.KeyPair) (bus.UserKey, error) {
 // OwnKey returns the public key of --identity.
 func OwnKey(a *App) (bus.UserKey, error) {
 	if !a.HasIdentity() {
-		return bus.UserKey{}, &term.UsageError{
+		return bus.UserKey{}, &clierr.UsageError{
 			Problem: "this command needs your identity: set --identity FILE or UNIBUS_IDENTITY",
 			Next:    "unibusctl identity new --out FILE",
 		}

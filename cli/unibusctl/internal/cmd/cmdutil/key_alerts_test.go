@@ -13,7 +13,7 @@ import (
 func TestRepeatedKeyAlertsArePrintedOnce(t *testing.T) {
 	a, _, stderr := testApp()
 	now := time.Date(2027, 1, 31, 12, 0, 0, 0, time.UTC)
-	a.Now = func() time.Time { return now }
+	a.Clock = func() time.Time { return now }
 	printAlert := newAlertPrinter(a)
 	noKey := client.Alert{Room: "vault", Err: bus.E(bus.NotFound, "no key of epoch 1")}
 	for range 100 {

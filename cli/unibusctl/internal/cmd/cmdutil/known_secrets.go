@@ -12,8 +12,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/offboard"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -44,7 +45,7 @@ func DecideSecrets(ctx context.Context, a *App, b Backend, user, decision string
 		result.Changes, err = keepSecrets(ctx, a, b, user)
 	} else {
 		o := offboard.EndOptions{
-			OnlyUndecided: onlyUndecided, Timeout: cmp.Or(a.Timeout, term.ChangeTimeout), Now: func() time.Time { return ClusterNow(a) },
+			OnlyUndecided: onlyUndecided, Timeout: cmp.Or(a.Timeout, dialog.ChangeTimeout), Now: func() time.Time { return ClusterNow(a) },
 		}
 		if api, isAPI := b.(*client.Client); isAPI {
 			o.Caller = api.Key().NKey()
@@ -59,7 +60,7 @@ func DecideSecrets(ctx context.Context, a *App, b Backend, user, decision string
 		}
 	}
 	if err != nil {
-		problem := fmt.Errorf("%s has no access, but %w: %w", user, term.ErrKnowsSecrets, err)
+		problem := fmt.Errorf("%s has no access, but %w: %w", user, clierr.ErrKnowsSecrets, err)
 		return result, bus.E(bus.CodeOf(err), "%w", problem).WithHint("unibusctl user secrets %s", user)
 	}
 	return result, nil
@@ -68,7 +69,7 @@ func DecideSecrets(ctx context.Context, a *App, b Backend, user, decision string
 // keepSecrets stores the decision to keep the secrets that user knows. During an upgrade it only warns, because the
 // admin has made the decision, and the cluster merely goes on reporting the secrets.
 func keepSecrets(ctx context.Context, a *App, b Backend, user string) ([]bus.Change, error) {
-	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+	ctx, cancel := a.WithTimeout(ctx, dialog.ChangeTimeout)
 	defer cancel()
 
 	change, err := offboard.Keep(ctx, b, user)
@@ -126,7 +127,7 @@ const DepartedTimeout = 5 * time.Minute
 
 // KnownSecretsError returns the error, with exit code 4, for users who have been removed but know undecided secrets.
 func KnownSecretsError(users ...string) error {
-	problem := fmt.Errorf("%s has no access, but %w", users[0], term.ErrKnowsSecrets)
+	problem := fmt.Errorf("%s has no access, but %w", users[0], clierr.ErrKnowsSecrets)
 	if len(users) > 1 {
 		problem = fmt.Errorf("%w, as do %s", problem, strings.Join(users[1:], ", "))
 	}
@@ -138,7 +139,7 @@ func KnownSecretsError(users ...string) error {
 // secrets. If there is none, it returns the first error.
 func FirstByExitCode(errs ...error) error {
 	for _, err := range errs {
-		if term.ExitCode(err) == term.ExitUnavailable {
+		if clierr.ExitCode(err) == clierr.ExitUnavailable {
 			return err
 		}
 	}

@@ -8,8 +8,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -100,7 +100,7 @@ func ChoiceParser(what string, words ...string) func(string) (string, error) {
 func OneOf(flag string, words ...string) func(string) (string, error) {
 	return func(s string) (string, error) {
 		if !slices.Contains(words, s) {
-			return "", term.Usagef("%s must be %s, not %s", flag, wording.JoinWithOr(words), wording.Quote(s))
+			return "", clierr.Usagef("%s must be %s, not %s", flag, wording.JoinWithOr(words), wording.Quote(s))
 		}
 		return s, nil
 	}
@@ -119,7 +119,7 @@ func ParseArgs(parsers ...ValueParser) cli.BeforeFunc {
 
 		// Report the first required argument that is missing.
 		if n := c.NArg(); n < len(usage) && !strings.HasPrefix(usage[n], "[") {
-			return term.MissingError(strings.TrimSuffix(usage[n], "..."))
+			return clierr.MissingError(strings.TrimSuffix(usage[n], "..."))
 		}
 
 		for i, s := range c.Args().Slice() {
@@ -145,7 +145,7 @@ func NumberParser(flag string, low, high int) func(string) (int, error) {
 	return func(s string) (int, error) {
 		n, err := strconv.Atoi(s)
 		if err != nil || n < low || n > high {
-			return 0, term.Usagef("%s must be a number from %d to %d, not %s", flag, low, high, wording.Quote(s))
+			return 0, clierr.Usagef("%s must be a number from %d to %d, not %s", flag, low, high, wording.Quote(s))
 		}
 		return n, nil
 	}

@@ -9,7 +9,8 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/seal"
 	"unibus.internal/bus/sig"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/wording"
 )
 
@@ -68,7 +69,7 @@ func NewMemberClient(a *App, api *client.Client) (m MemberClient, err error) {
 // a user.
 func WithMemberClient(a *App, reason string, do func(m MemberClient) error) error {
 	if a.Settings.Direct {
-		return &term.UsageError{Problem: reason + ": run the command without --direct", Next: a.Command}
+		return &clierr.UsageError{Problem: reason + ": run the command without --direct", Next: a.Command}
 	}
 
 	api, err := a.OpenAPI()
@@ -88,7 +89,7 @@ func WithMemberClient(a *App, reason string, do func(m MemberClient) error) erro
 // so that others can admit the user to such rooms.
 func WithKeys(ctx context.Context, a *App, do func(ctx context.Context, k *client.Keys, api *client.Client) error) error {
 	return WithMemberClient(a, "room keys are only available to members, through the API", func(m MemberClient) error {
-		ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+		ctx, cancel := a.WithTimeout(ctx, dialog.ChangeTimeout)
 		defer cancel()
 		if _, err := m.Keys.PublishEncryptionKey(ctx); err != nil {
 			return err

@@ -8,7 +8,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/setting"
 )
 
@@ -63,13 +64,13 @@ func rejectMisplacedSecrets(c *cli.Context) error {
 
 func misplacedSecretError(source string, takesFile bool) error {
 	if takesFile {
-		return term.Usagef("%s has a secret in place of a file path: %s", source, secretAdvice)
+		return clierr.Usagef("%s has a secret in place of a file path: %s", source, secretAdvice)
 	}
-	return term.Usagef("%s has a secret in it, such as a key or token. Remove the secret, because it could be logged or shown to others", source)
+	return clierr.Usagef("%s has a secret in it, such as a key or token. Remove the secret, because it could be logged or shown to others", source)
 }
 
 func misplacedCredentialError(source string) error {
-	return &term.UsageError{Problem: source + " has a secret: a credential, which belongs in " + client.CredentialVariable, Next: "unibusctl help ci"}
+	return &clierr.UsageError{Problem: source + " has a secret: a credential, which belongs in " + client.CredentialVariable, Next: "unibusctl help ci"}
 }
 
 // hideSecretVariables makes a.Getenv redact secrets that were put into the wrong environment variables, and warns about
@@ -78,7 +79,7 @@ func misplacedCredentialError(source string) error {
 func hideSecretVariables(a *App) (err error) {
 	getenv := a.Getenv
 	redacted := map[string]string{}
-	for _, name := range append(setting.Names(term.Program), "NATS_URL", "NATS_CA", "NATS_TIMEOUT") {
+	for _, name := range append(setting.Names(dialog.Program), "NATS_URL", "NATS_CA", "NATS_TIMEOUT") {
 		switch value := getenv(name); {
 		case bus.ContainsCredential(value) && name != client.CredentialVariable:
 			redacted[name] = ""
@@ -95,7 +96,7 @@ func hideSecretVariables(a *App) (err error) {
 		}
 	}
 
-	a.Getenv = func(name string) string {
+	a.Env = func(name string) string {
 		if value, ok := redacted[name]; ok {
 			return value
 		}

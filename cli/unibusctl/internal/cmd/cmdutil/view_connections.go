@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -14,7 +13,7 @@ import (
 func DescribeClient(c bus.ConnectionInfo) string {
 	// This isn't a NATS connection, but a direct one for publishing to durable rooms, which has no language or version.
 	if c.Line {
-		return term.OneLine(strings.TrimSpace(c.Name + " (line)"))
+		return wording.OneLine(strings.TrimSpace(c.Name + " (line)"))
 	}
 	client := strings.TrimSpace(fmt.Sprintf("%s %s %s", c.Name, c.Lang, c.Version))
 
@@ -22,7 +21,7 @@ func DescribeClient(c bus.ConnectionInfo) string {
 	if c.Instance != "" {
 		client = c.Instance + ": " + client
 	}
-	return term.OneLine(client)
+	return wording.OneLine(client)
 }
 
 const (

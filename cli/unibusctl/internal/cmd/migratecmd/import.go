@@ -7,8 +7,10 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/importer"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -55,7 +57,7 @@ func ImportCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&o.File)),
 		Action: func(c *cli.Context) error {
 			o.Write = a.Yes && !dryRun
-			o.Timeout = cmp.Or(a.Timeout, term.ChangeTimeout)
+			o.Timeout = cmp.Or(a.Timeout, dialog.ChangeTimeout)
 
 			docs, err := importer.Read(&a.Console, o)
 			if err != nil && filepath.Ext(o.File) == ".conf" {
@@ -83,7 +85,7 @@ func ImportCommand(a *cmdutil.App) *cli.Command {
 func parseCounts(s string) (importer.Counts, error) {
 	counts, err := importer.ParseCounts(s)
 	if err != nil {
-		err = term.Usagef("--expect: %v", err)
+		err = clierr.Usagef("--expect: %v", err)
 	}
 	return counts, err
 }

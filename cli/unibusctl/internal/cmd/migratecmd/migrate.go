@@ -3,10 +3,10 @@ package migratecmd
 import (
 	"github.com/urfave/cli/v2"
 
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldcluster"
 	"unibus.internal/cli/unibusctl/internal/join"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // MigrateCommand returns the "migrate" command and its subcommands.
@@ -46,7 +46,7 @@ func (o *oldClusterFlags) flags() []cli.Flag {
 // logins returns one login for each --from.
 func (o *oldClusterFlags) logins(a *cmdutil.App) (logins []oldcluster.Login, err error) {
 	if len(o.from) == 0 && o.creds+o.ca != "" { // either flag is set
-		return nil, term.Usagef("--from-creds and --from-ca need --from, which specifies the old cluster to connect to")
+		return nil, clierr.Usagef("--from-creds and --from-ca need --from, which specifies the old cluster to connect to")
 	}
 
 	contexts, _ := join.ContextDir(a.Getenv) // without a home directory there are no contexts, but a URL still works
@@ -63,7 +63,7 @@ func (o *oldClusterFlags) logins(a *cmdutil.App) (logins []oldcluster.Login, err
 // login returns the login for a command that needs exactly one --from.
 func (o *oldClusterFlags) login(a *cmdutil.App) (oldcluster.Login, error) {
 	if len(o.from) != 1 {
-		return oldcluster.Login{}, term.Usagef("this command needs one --from flag, set to a URL or nats CLI context that logs in " +
+		return oldcluster.Login{}, clierr.Usagef("this command needs one --from flag, set to a URL or nats CLI context that logs in " +
 			"to the account in the old cluster")
 	}
 	logins, err := o.logins(a)

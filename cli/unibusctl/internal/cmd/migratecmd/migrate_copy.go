@@ -13,12 +13,13 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/plan"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/streamcopy"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/longwork"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/backup/backuplogin"
 	"unibus.internal/internal/wording"
 )
@@ -92,7 +93,7 @@ func (s *sidesFlags) open(ctx context.Context, a *cmdutil.App, do func(streamcop
 		return err
 	}
 	if a.UsesCredentialKey() {
-		return &term.UsageError{Problem: "cannot migrate streams with a credential. This command saves its progress next to your key " +
+		return &clierr.UsageError{Problem: "cannot migrate streams with a credential. This command saves its progress next to your key " +
 			"file, so log in with a profile that has one: add --profile NAME", Next: "unibusctl profile list"}
 	}
 
@@ -188,7 +189,7 @@ func ensureGrant(ctx context.Context, a *cmdutil.App, account bus.AppAccount) er
 	if err := a.Confirm(fmt.Sprintf("this needs access to the streams: grant account %s to yourself for 7 days?", account)); err != nil {
 		return err
 	}
-	return a.WithBackend(ctx, term.ChangeTimeout, func(ctx context.Context, b cmdutil.Backend) error {
+	return a.WithBackend(ctx, dialog.ChangeTimeout, func(ctx context.Context, b cmdutil.Backend) error {
 		until := a.Now().Add(migrationGrantDuration).UTC().Truncate(time.Second)
 		request := bus.GrantChange{Rights: &bus.AccountRights{Mode: bus.AccountFull}, Expires: true, ExpiresAt: &until}
 		if _, err := b.GrantAccount(ctx, account, me.NKey, request); err != nil {
@@ -228,7 +229,7 @@ func runMigrateCopy(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient,
 	report, err := streamcopy.Copy(longwork.WithLog(ctx, o.Log), o)
 	bar.Clear()
 	if ctx.Err() != nil {
-		return &term.OutcomeError{Err: errors.New("interrupted: the streams that were fully copied are kept, and running the same " +
+		return &clierr.OutcomeError{Err: errors.New("interrupted: the streams that were fully copied are kept, and running the same " +
 			"command does the rest of the copying")}
 	}
 	if err != nil {

@@ -8,10 +8,10 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/plan"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -49,7 +49,7 @@ func migratePlanCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&o.files, cmdutil.ParseString)),
 		Action: func(c *cli.Context) error {
 			if o.out == "" && (o.force || c.IsSet("out")) {
-				return term.Usagef("specify a directory for the generated files: --out DIR")
+				return clierr.Usagef("specify a directory for the generated files: --out DIR")
 			}
 			return runMigratePlan(c.Context, a, o)
 		},
@@ -106,7 +106,7 @@ func makeMigrationPlan(ctx context.Context, a *cmdutil.App, o migratePlanOptions
 	for _, rename := range o.renames {
 		oldName, newName, found := strings.CutLast(rename, "=") // the last one, because a certificate user's name also contains "="
 		if !found || oldName == "" || newName == "" {
-			return nil, term.Usagef("--rename must have the form OLD=NEW, but got %s", wording.Quote(rename))
+			return nil, clierr.Usagef("--rename must have the form OLD=NEW, but got %s", wording.Quote(rename))
 		}
 		options.Names[oldName] = newName
 	}

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/tokens"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
@@ -64,7 +65,7 @@ func runMigrateTokens(ctx context.Context, a *cmdutil.App, o migrateTokensOption
 	}
 	defer b.Close()
 
-	options := tokens.Options{Dir: o.out, Timeout: cmp.Or(a.Timeout, term.ChangeTimeout)}
+	options := tokens.Options{Dir: o.out, Timeout: cmp.Or(a.Timeout, dialog.ChangeTimeout)}
 	if options.TTL, err = o.expires.Remaining(ctx, a, b); err != nil {
 		return err
 	}
@@ -109,7 +110,7 @@ func printProgramLogins(a *cmdutil.App, logins []tokens.Login) error {
 		ca = "that of the system"
 	}
 	if !a.JSON {
-		if err := a.PrintText("Addresses: " + term.OneLine(url) + "\nCA:        " + term.OneLine(ca) + "\n\n"); err != nil {
+		if err := a.PrintText("Addresses: " + wording.OneLine(url) + "\nCA:        " + wording.OneLine(ca) + "\n\n"); err != nil {
 			return err
 		}
 	}

@@ -9,10 +9,11 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/proxy"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // ProxyCommand returns the "proxy" command, which runs a local proxy that adds TLS and a login to plain NATS
@@ -81,18 +82,18 @@ func ProxyCommand(a *cmdutil.App) *cli.Command {
 		},
 		Action: func(c *cli.Context) (err error) {
 			if listener.Addresses, err = parseProxyAddresses(listen); err != nil {
-				return term.Usagef("--listen: %v", err)
+				return clierr.Usagef("--listen: %v", err)
 			}
 			if check {
 				return runProxyCheck(c.Context, a, listener.Addresses[0])
 			}
 
 			if options.PingMax < 1 {
-				return term.Usagef("--ping-max must be at least 1")
+				return clierr.Usagef("--ping-max must be at least 1")
 			}
 			listener.ClientNames = proxy.ParseClientNames(clientNames)
 			if err := listener.Validate(); err != nil {
-				return term.Usagef("%v", err)
+				return clierr.Usagef("%v", err)
 			}
 
 			// Take the nodes' URLs and CA only from a flag or a UNIBUS_ variable. Next to an application, NATS_URL
@@ -114,7 +115,7 @@ func ProxyCommand(a *cmdutil.App) *cli.Command {
 
 func parseProxyReplicas(text string) (raises bool, err error) {
 	if text != strconv.Itoa(proxy.RaisedReplicas) {
-		return false, term.Usagef("--replicas only accepts 3. Omit the flag to keep the replica counts that applications ask for")
+		return false, clierr.Usagef("--replicas only accepts 3. Omit the flag to keep the replica counts that applications ask for")
 	}
 	return true, nil
 }
@@ -145,23 +146,23 @@ func isSetForUnibus(a *cmdutil.App, name string) bool {
 func checkProxyLogin(c *cli.Context, login proxy.Login) error {
 	for _, name := range []string{"profile", "identity", "direct", "ops-seed"} {
 		if c.IsSet(name) {
-			return term.Usagef("the proxy doesn't accept --%s, because every client would get that identity's access: use --credential or --token-file", name)
+			return clierr.Usagef("the proxy doesn't accept --%s, because every client would get that identity's access: use --credential or --token-file", name)
 		}
 	}
 
 	lacksCluster := len(login.URLs) == 0 || login.CA == ""
 	switch {
 	case login.CredentialFile == "" && login.TokenFile == "":
-		return &term.UsageError{
+		return &clierr.UsageError{
 			Problem: "the proxy never uses your profile: give it --credential FILE or --token-file FILE",
 			Next:    "unibusctl credential create HANDLE --account ACCOUNT --out FILE",
 		}
 	case login.CredentialFile != "" && login.TokenFile != "":
-		return term.Usagef("a proxy logs in as one user: give either --credential or --token-file")
+		return clierr.Usagef("a proxy logs in as one user: give either --credential or --token-file")
 	case login.Account == "":
-		return term.MissingError("--account")
+		return clierr.MissingError("--account")
 	case login.TokenFile != "" && lacksCluster:
-		return &term.UsageError{
+		return &clierr.UsageError{
 			Problem: "a token doesn't include the cluster's address or CA: add --nats-url and --ca",
 			Next:    "to see the values in your profile, run: unibusctl env",
 		}
@@ -184,7 +185,7 @@ func runProxy(ctx context.Context, a *cmdutil.App, listener proxy.Listener, logi
 // runProxyCheck tests the proxy that is running at address, and prints the result. Every failure has exit code 1,
 // because that is the only failure code that Docker accepts from a health check.
 func runProxyCheck(ctx context.Context, a *cmdutil.App, address netip.AddrPort) error {
-	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
+	ctx, cancel := a.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 	health, err := proxy.Check(ctx, address)
 	switch {

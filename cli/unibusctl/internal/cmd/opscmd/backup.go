@@ -16,11 +16,11 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/longwork"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/backup/backups"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/audit"
@@ -93,14 +93,14 @@ func backupCreateCommand(a *cmdutil.App) *cli.Command {
 		Action: func(c *cli.Context) error {
 			switch {
 			case (o.out == "") == (o.dir == ""):
-				return &term.UsageError{
+				return &clierr.UsageError{
 					Problem: "set either --out or --dir (but not both) to choose where the backup is written",
 					Next:    "unibusctl backup create --help; to run the scheduled backups instead: unibusctl backup now",
 				}
 			case c.IsSet("keep") && (o.dir == "" || o.keepCount < 1):
-				return term.Usagef("--keep must be at least 1, and can only be used with --dir")
+				return clierr.Usagef("--keep must be at least 1, and can only be used with --dir")
 			case o.every != 0 && o.every < time.Second:
-				return term.Usagef("--every must be a duration such as 24h, or 0 to turn off the alert about missed backups")
+				return clierr.Usagef("--every must be a duration such as 24h, or 0 to turn off the alert about missed backups")
 			}
 
 			// These two flags suggest that a timer on a node runs this command regularly.
@@ -129,7 +129,7 @@ func readRecipients(keys []string, file string) ([]age.Recipient, error) {
 	}
 
 	if strings.TrimSpace(text) == "" {
-		return nil, &term.UsageError{
+		return nil, &clierr.UsageError{
 			Problem: "a backup needs a recipient (an age public key to encrypt to): set --recipient or --recipients-file",
 			Next:    "unibusctl backup key --out backup.key",
 		}

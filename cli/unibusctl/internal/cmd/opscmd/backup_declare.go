@@ -14,6 +14,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -23,7 +24,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/offsite"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // backupSetup holds the flags that turn on scheduled backups, in a new or existing inventory.
@@ -54,7 +54,7 @@ func (b *backupSetup) flags() []cli.Flag {
 func parseDestination(text string) (offsite.Destination, error) {
 	p, err := offsite.Parse(text)
 	if err != nil {
-		return "", &term.UsageError{Problem: err.Error(), Next: "unibusctl help backups"}
+		return "", &clierr.UsageError{Problem: err.Error(), Next: "unibusctl help backups"}
 	}
 	return p, nil
 }
@@ -65,15 +65,15 @@ func (b *backupSetup) uploadsOffsite() bool { return b.destination != "" || b.co
 func (b *backupSetup) check() error {
 	switch {
 	case !b.uploadsOffsite() && len(b.secrets.Value()) > 0:
-		return term.Usagef("--backup-secret needs --backup-command or --backup-place, because the secret is only used to upload backups")
+		return clierr.Usagef("--backup-secret needs --backup-command or --backup-place, because the secret is only used to upload backups")
 	case b.destination != "" && b.command != "":
-		return term.Usagef("set either --backup-place or --backup-command, but not both")
+		return clierr.Usagef("set either --backup-place or --backup-command, but not both")
 	case inventory.HasURLPassword(b.command):
-		return term.Usagef("the backup command has a password in a URL. The command is saved in nodes.env, so the password could end " +
+		return clierr.Usagef("the backup command has a password in a URL. The command is saved in nodes.env, so the password could end " +
 			"up in Git. Put the password in a file, and pass that file with --backup-secret")
 	case b.command != "":
 		if err := inventory.CheckBackupCommand(b.command); err != nil {
-			return term.Usagef("%v", err)
+			return clierr.Usagef("%v", err)
 		}
 	}
 
@@ -128,7 +128,7 @@ func (b *backupSetup) openDestination(inv *inventory.Inventory, files clusterFil
 // configuration.
 func newDestination(destination offsite.Destination, secrets map[string][]byte, hosts []*remote.Host) (*remote.Site, error) {
 	if destination.IsRemote() && secrets[offsite.RcloneConfig] == nil {
-		return nil, term.Usagef("backup destination %s is an rclone remote: define the remote in a file named %s, and add "+
+		return nil, clierr.Usagef("backup destination %s is an rclone remote: define the remote in a file named %s, and add "+
 			"--backup-secret %[2]s", destination, offsite.RcloneConfig)
 	}
 	return &remote.Site{Place: destination, Secrets: secrets, Hosts: hosts}, nil

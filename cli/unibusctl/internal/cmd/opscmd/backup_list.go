@@ -13,6 +13,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -108,13 +109,13 @@ func (s *backupSearch) search(ctx context.Context, a *cmdutil.App, catalog *reco
 // destination is used if there is one.
 func (s *backupSearch) sources(a *cmdutil.App) (sources []recovery.Source, _ error) {
 	if !localfile.Exists(s.files.Inventory) {
-		return nil, &term.UsageError{
+		return nil, &clierr.UsageError{
 			Problem: "cannot locate the backups: there is no " + s.files.Inventory + " to read the backup settings from",
 			Next:    "run the command in the cluster directory (which contains nodes.env), or add --backups DIR",
 		}
 	}
 	if local.IsInventory(s.files.Inventory) {
-		return nil, &term.UsageError{Problem: "cannot locate the backups: a cluster on one machine doesn't record where " +
+		return nil, &clierr.UsageError{Problem: "cannot locate the backups: a cluster on one machine doesn't record where " +
 			"its backups are stored", Next: "add --backups DIR"}
 	}
 

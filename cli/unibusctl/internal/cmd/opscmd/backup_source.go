@@ -12,6 +12,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/localfile"
@@ -19,7 +20,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/wording"
 )
@@ -129,7 +129,7 @@ func (s *backupSource) signers(a *cmdutil.App) (signers []string, _ error) {
 	}
 
 	if len(signers) == 0 {
-		return nil, &term.UsageError{
+		return nil, &clierr.UsageError{
 			Problem: "cannot verify the backup, because the public key of the signer is missing: set --signer U...",
 			Next:    "run the command in the cluster directory, which contains nodes.env and the cluster's keys",
 		}
@@ -152,7 +152,7 @@ func (s *backupSource) findKeys(a *cmdutil.App) error {
 	}
 
 	if s.keys == nil {
-		return term.Usagef("--age-identity FILE is missing: to decrypt the backup, pass the backup key (secrets/backup.key in the cluster directory)")
+		return clierr.Usagef("--age-identity FILE is missing: to decrypt the backup, pass the backup key (secrets/backup.key in the cluster directory)")
 	}
 	return nil
 }

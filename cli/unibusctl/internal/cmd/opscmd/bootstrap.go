@@ -6,9 +6,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -41,10 +41,10 @@ func BootstrapCommand(a *cmdutil.App) *cli.Command {
 		},
 		Action: func(c *cli.Context) error {
 			if (o.publicKey == "") == (o.seedFile == "") {
-				return term.Usagef("set either --sign-pub KEY for an existing identity, or --out FILE for a new one")
+				return clierr.Usagef("set either --sign-pub KEY for an existing identity, or --out FILE for a new one")
 			}
 			if !a.Settings.Direct {
-				return &term.UsageError{
+				return &clierr.UsageError{
 					Problem: "bootstrap needs --direct and the ops seed (the operator key, ops.nk)",
 					Next:    a.Command + " --direct ..., with --ops-seed FILE",
 				}

@@ -6,6 +6,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -125,7 +126,7 @@ func (o *rolloutOptions) resolve(a *cmdutil.App, scope target.Scope) error {
 // has both keys that a rollout needs: the operator key (ops.nk) and the system account key (sys.nk).
 func (o *rolloutOptions) applySettings(a *cmdutil.App) (err error) {
 	if a.Settings.OpsSeed == "" {
-		return &term.UsageError{
+		return &clierr.UsageError{
 			Problem: "this command needs the ops seed (the operator key, ops.nk) to test writes to every stream: set --ops-seed " +
 				"FILE or UNIBUS_OPS_SEED",
 			Next: "unibusctl env",
@@ -137,7 +138,7 @@ func (o *rolloutOptions) applySettings(a *cmdutil.App) (err error) {
 
 	// Get the cluster's addresses and key paths. If that succeeds, also make sure that the system account key exists.
 	if o.Endpoints, err = cmdutil.EndpointsWithSysSeed(a, o.sysSeed); err == nil && !localfile.Exists(o.Endpoints.SysSeed) {
-		err = &term.UsageError{
+		err = &clierr.UsageError{
 			Problem: "this command needs the system account key (sys.nk) to query the NATS servers: set --sys-seed FILE or UNIBUS_SYS_SEED",
 			Next:    "unibusctl env",
 		}

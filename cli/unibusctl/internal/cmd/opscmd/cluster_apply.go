@@ -9,6 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -224,7 +225,7 @@ func (o applyOptions) operationPlan(ctx context.Context, a *cmdutil.App, applyRu
 // that it must have.
 func reportApplied(a *cmdutil.App, o applyOptions, application *rollout.ApplyRun) error {
 	if err := application.Plan.CheckDone(); err != nil {
-		return &term.OutcomeError{Err: err}
+		return &clierr.OutcomeError{Err: err}
 	}
 
 	if behind := application.Plan.Behind(); len(behind) > 0 {
@@ -253,7 +254,7 @@ func previewApply(ctx context.Context, a *cmdutil.App, o applyOptions, options r
 		if application.Refusal != nil {
 			a.Warn(application.Refusal)
 		}
-		return a.ReportCheck(newApplyResult(application, false /* done */), term.ExitFailed, "The nodes differ from the files.")
+		return a.ReportCheck(newApplyResult(application, false /* done */), clierr.ExitFailed, "The nodes differ from the files.")
 	case application.Refusal != nil:
 		return application.Refusal
 	case differs:

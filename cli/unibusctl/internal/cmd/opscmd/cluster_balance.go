@@ -7,6 +7,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -37,7 +38,7 @@ func clusterBalanceCommand(a *cmdutil.App) *cli.Command {
 func runClusterBalance(ctx context.Context, a *cmdutil.App, busSeed string, dryRun bool) error {
 	reach := a.Endpoints()
 	if reach.OpsSeed == "" {
-		return &term.UsageError{
+		return &clierr.UsageError{
 			Problem: "moving leaders needs the ops seed (the operator key, ops.nk): set --ops-seed FILE or UNIBUS_OPS_SEED",
 			Next:    "unibusctl env",
 		}

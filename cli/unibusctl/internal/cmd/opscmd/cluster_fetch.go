@@ -6,6 +6,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/gitguard"
 	"unibus.internal/cli/unibusctl/internal/localfile"
@@ -62,7 +63,7 @@ func clusterFetchCommand(a *cmdutil.App) *cli.Command {
 func fromFlag(logins *[]string) cli.Flag {
 	parse := func(login string) (string, error) {
 		if !inventory.IsLogin(login) {
-			return "", term.Usagef("--from %s is not an ssh login of the form [USER@]HOST", wording.Quote(login))
+			return "", clierr.Usagef("--from %s is not an ssh login of the form [USER@]HOST", wording.Quote(login))
 		}
 		return login, nil
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
@@ -15,7 +16,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // clusterFiles names the files from which an operator manages a cluster. By default they are in one directory, the cluster
@@ -111,7 +111,7 @@ func findClusterFiles(a *cmdutil.App, given target.Files) (target.Files, error) 
 
 	// Fail if no flag or variable named an inventory, and the default one doesn't exist.
 	if cluster.Parsed == nil && !cluster.IsNamed && !localfile.Exists(cluster.Inventory) {
-		return given, &term.UsageError{
+		return given, &clierr.UsageError{
 			Problem: "cannot find the cluster directory: there is no " + inventory.FileName + " here, and your profile doesn't lead to one",
 			Next:    "run the command in the cluster directory, or add --inventory FILE",
 		}

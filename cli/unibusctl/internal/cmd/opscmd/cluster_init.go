@@ -11,6 +11,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
@@ -76,11 +77,11 @@ func clusterInitCommand(a *cmdutil.App) *cli.Command {
 		Action: func(cliCtx *cli.Context) error {
 			switch {
 			case c.dir != "" && c.files.Inventory != "":
-				return term.Usagef("--dir can't be combined with --inventory or UNIBUS_INVENTORY")
+				return clierr.Usagef("--dir can't be combined with --inventory or UNIBUS_INVENTORY")
 			case c.inventoryOnly && c.backups.uploadsOffsite():
-				return term.Usagef("--inventory-only doesn't set up backups: pass --backup-place or --backup-command later, when you install the cluster")
+				return clierr.Usagef("--inventory-only doesn't set up backups: pass --backup-place or --backup-command later, when you install the cluster")
 			case len(c.logins) > 0 && len(c.logins) < stream.Replicas:
-				return &term.UsageError{Problem: "too few hosts: a cluster needs three machines", Next: "to run on one machine: unibusctl local up"}
+				return &clierr.UsageError{Problem: "too few hosts: a cluster needs three machines", Next: "to run on one machine: unibusctl local up"}
 			}
 
 			c.files.Inventory = cmp.Or(c.files.Inventory, filepath.Join(c.dir, inventory.FileName))
@@ -99,7 +100,7 @@ func skipChecksFlag(to *bool) cli.Flag {
 
 func parseClusterName(s string) (string, error) {
 	if !inventory.IsName(s) {
-		return "", term.Usagef("%s is not a valid cluster name: use up to 32 lower-case letters, digits and dashes", wording.Quote(s))
+		return "", clierr.Usagef("%s is not a valid cluster name: use up to 32 lower-case letters, digits and dashes", wording.Quote(s))
 	}
 	return s, nil
 }
@@ -226,7 +227,7 @@ func (c *clusterInit) loadOrBuildInventory(ctx context.Context) (err error) {
 	}
 
 	if len(c.logins) == 0 {
-		return &term.UsageError{
+		return &clierr.UsageError{
 			Problem: fmt.Sprintf("there is no inventory file %s, so you must list the three hosts to install on", c.files.Inventory),
 			Next:    "unibusctl cluster init USER@HOST USER@HOST USER@HOST",
 		}

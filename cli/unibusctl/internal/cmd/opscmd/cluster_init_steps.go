@@ -8,12 +8,12 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/gitguard"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/install"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -152,7 +152,7 @@ func (c *clusterInit) becomeAdmin(ctx context.Context) error {
 // registered the key.
 func (c *clusterInit) registerAdmin(ctx context.Context, key bus.UserKey) error {
 	a := c.app
-	direct, err := a.OpenLive(ctx, cmdutil.LiveOptions{Dial: a.Endpoints().DialOps, SyncTimeout: term.ReadTimeout})
+	direct, err := a.OpenLive(ctx, cmdutil.LiveOptions{Dial: a.Endpoints().DialOps, SyncTimeout: dialog.ReadTimeout})
 	if err != nil {
 		return err
 	}

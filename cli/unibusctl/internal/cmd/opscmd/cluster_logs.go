@@ -12,6 +12,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -19,7 +20,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/serverlog"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/selftest"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -78,7 +78,7 @@ func clusterLogsCommand(a *cmdutil.App) *cli.Command {
 // filters. If a node's log can't be read, it prints the rest and then returns an error.
 func runClusterLogs(ctx context.Context, a *cmdutil.App, o clusterLogsOptions) error {
 	if !localfile.Exists(o.Inventory) {
-		return &term.UsageError{
+		return &clierr.UsageError{
 			Problem: "cannot find the nodes to read their logs, because there is no inventory " + wording.Quote(o.Inventory) + ": set --inventory FILE",
 			Next:    "unibusctl conn problems, for refused logins and slow consumers; unibusctl history ROOM, for messages",
 		}
@@ -222,7 +222,7 @@ func checkViolationCommand(e serverlog.Entry, user string) string {
 	if e.Account == "" || e.Kind != serverlog.Publish || strings.HasPrefix(e.Subject, "-") {
 		return ""
 	}
-	return term.OneLine(bus.Command("unibusctl acl can-i %s publish %s --account %s", user, e.Subject, e.Account))
+	return wording.OneLine(bus.Command("unibusctl acl can-i %s publish %s --account %s", user, e.Subject, e.Account))
 }
 
 // limitEntriesPerUser returns the log entries to show: the first (newest) maxLogRowsPerUser of each user, and none of
@@ -268,17 +268,17 @@ func describeLogEntry(e serverlog.Entry) string {
 	case e.Kind == serverlog.SubscriptionLimit:
 		return "has reached the limit of subscriptions of a connection"
 	case e.Kind == serverlog.StreamOverload:
-		return term.OneLine("stream " + e.Stream + " has dropped messages, on " + e.Node)
+		return wording.OneLine("stream " + e.Stream + " has dropped messages, on " + e.Node)
 	case e.Kind == serverlog.TLSFailure:
-		return term.OneLine("TLS failed from " + e.Address + ": does the client have the right CA?")
+		return wording.OneLine("TLS failed from " + e.Address + ": does the client have the right CA?")
 	case e.Kind == serverlog.Publish:
-		return term.OneLine("may not publish to " + e.Subject)
+		return wording.OneLine("may not publish to " + e.Subject)
 	case e.Kind == serverlog.Reply:
-		return term.OneLine("may not ask for replies on " + e.Subject)
+		return wording.OneLine("may not ask for replies on " + e.Subject)
 	case e.InboxPrefix != "":
-		return term.OneLine(fmt.Sprintf("must set the inbox prefix %s: may not subscribe to %s", e.InboxPrefix, e.Subject))
+		return wording.OneLine(fmt.Sprintf("must set the inbox prefix %s: may not subscribe to %s", e.InboxPrefix, e.Subject))
 	case e.Queue != "":
-		return term.OneLine(fmt.Sprintf("may not subscribe to %s in queue group %s", e.Subject, e.Queue))
+		return wording.OneLine(fmt.Sprintf("may not subscribe to %s in queue group %s", e.Subject, e.Queue))
 	}
-	return term.OneLine("may not subscribe to " + e.Subject)
+	return wording.OneLine("may not subscribe to " + e.Subject)
 }

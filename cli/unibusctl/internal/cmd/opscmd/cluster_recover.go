@@ -5,11 +5,11 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
 	"unibus.internal/cli/unibusctl/internal/ops/resync"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func clusterRecoverCommand(a *cmdutil.App) *cli.Command {
@@ -32,7 +32,7 @@ func clusterRecoverCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&node)),
 		Action: func(c *cli.Context) error {
 			if !isStreamName(name) {
-				return term.Usagef("--stream needs the name of a stream, such as ROOM_ops or shop/ORDERS")
+				return clierr.Usagef("--stream needs the name of a stream, such as ROOM_ops or shop/ORDERS")
 			}
 			if err := o.resolve(a, target.AnyCluster); err != nil {
 				return err

@@ -5,10 +5,10 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/resync"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func clusterRefillCommand(a *cmdutil.App) *cli.Command {
@@ -55,10 +55,10 @@ func clusterRefillCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&node)),
 		Action: func(c *cli.Context) error {
 			if c.IsSet("stream") && (anyway || !isStreamName(onlyStream)) {
-				return term.Usagef("--stream needs the name of a stream, such as ROOM_ops or shop/ORDERS, and can't be combined with --anyway")
+				return clierr.Usagef("--stream needs the name of a stream, such as ROOM_ops or shop/ORDERS, and can't be combined with --anyway")
 			}
 			if c.IsSet("from") && (o.Source == node || !strings.Contains(onlyStream, "/")) {
-				return term.Usagef("--from needs the name of another node to copy from (not the node being resynced), and can only be " +
+				return clierr.Usagef("--from needs the name of another node to copy from (not the node being resynced), and can only be " +
 					"used with --stream ACCOUNT/STREAM")
 			}
 

@@ -13,6 +13,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/localfile"
@@ -219,17 +220,17 @@ func clusterRepairCommand(a *cmdutil.App) *cli.Command {
 
 			switch {
 			case o.reviveTokens != nil && o.sourceFile == "":
-				return term.Usagef("--revive-tokens needs --from FILE, because it only applies to tokens restored from a saved copy")
+				return clierr.Usagef("--revive-tokens needs --from FILE, because it only applies to tokens restored from a saved copy")
 			case o.statement.IsGiven && o.sourceFile == "":
-				return term.Usagef("--revoked needs --from FILE, because it only applies to records restored from a saved copy")
+				return clierr.Usagef("--revoked needs --from FILE, because it only applies to records restored from a saved copy")
 			case o.empty && (o.saveFile != "" || o.sourceFile != ""):
-				return term.Usagef("--empty cannot be combined with --save or --from")
+				return clierr.Usagef("--empty cannot be combined with --save or --from")
 			case isRoomStream && !o.dryRun && !o.empty:
-				return term.Usagef("a room's stream can only be restored from a backup, or recreated with --empty")
+				return clierr.Usagef("a room's stream can only be restored from a backup, or recreated with --empty")
 			case isRoomStream:
 				return runRoomRepair(c.Context, a, bus.RoomID(room), o)
 			case !o.dryRun && !o.empty && (o.saveFile == "") == (o.sourceFile == ""):
-				return term.Usagef("set exactly one of --save FILE and --from FILE: --save recreates a stream that rejects writes, and " +
+				return clierr.Usagef("set exactly one of --save FILE and --from FILE: --save recreates a stream that rejects writes, and " +
 					"--from restores a missing stream from a saved copy")
 			}
 			return runClusterRepair(c.Context, a, o)

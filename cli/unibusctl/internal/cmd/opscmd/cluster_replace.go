@@ -7,6 +7,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/install"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -79,13 +80,13 @@ func clusterReplaceCommand(a *cmdutil.App) *cli.Command {
 		Action: func(c *cli.Context) error {
 			switch {
 			case second.Node == "" && acceptsLosses:
-				return term.Usagef("--accept-losses applies only when two nodes are replaced")
+				return clierr.Usagef("--accept-losses applies only when two nodes are replaced")
 			case second.Node == "":
 				return runClusterReplace(c.Context, a, o, lost, given)
 			case second.Login == "":
-				return term.MissingError("HOST")
+				return clierr.MissingError("HOST")
 			case given.Name != "" || given.Public != "" || given.Private != "" || o.MovesRunningNode:
-				return term.Usagef("--name, --public, --private and --move can't be used when two nodes are replaced")
+				return clierr.Usagef("--name, --public, --private and --move can't be used when two nodes are replaced")
 			}
 			return runClusterReplaceTwo(c.Context, a, o, [2]survivor.Successor{{Node: lost, Login: given.SSH}, second}, acceptsLosses)
 		},

@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
@@ -308,11 +309,11 @@ func configCheckCommand(a *cmdutil.App) *cli.Command {
 					a.Printf("%s", f)
 				}
 			}
-			if severity == term.OK && o.Inventory == nil && !a.JSON {
+			if severity == diag.OK && o.Inventory == nil && !a.JSON {
 				a.Infof("Not checked: whether the names, ports and addresses match your nodes.env. That needs --inventory.")
 			}
 
-			return a.ReportCheck(map[string]any{"dir": dir, "status": severity, "findings": append(term.Findings{}, findings...)},
+			return a.ReportCheck(map[string]any{"dir": dir, "status": severity, "findings": append(diag.Findings{}, findings...)},
 				int(severity), fmt.Sprintf("CONFIG %s - %s: %s", strings.ToUpper(severity.String()), dir, findings.Summary()))
 		},
 	}

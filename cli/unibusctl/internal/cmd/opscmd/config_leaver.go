@@ -6,11 +6,11 @@ import (
 
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/consequence"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // printGrantsIfRetiringOpsKey lists the access that operators have granted with --direct, which logs in with the shared ops
@@ -51,7 +51,7 @@ func findDirectAccessGrants(ctx context.Context, a *cmdutil.App, o configRotateO
 	}
 	defer live.Close()
 
-	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
+	ctx, cancel := a.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 	invites, err := live.Invites(ctx)
 	return consequence.DescribeDirect(live.View.State(), invites), err

@@ -6,11 +6,11 @@ import (
 	"strconv"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/leftovers"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/wording"
 )
@@ -28,7 +28,7 @@ func parseRenderLevel(text string) (stream.Level, error) {
 	if level := stream.Level(n); err == nil && stream.OldestRunnableLevel <= level && level <= stream.NewestLevel {
 		return level, nil
 	}
-	return 0, term.Usagef("--level must be from %d to %d, not %s", stream.OldestRunnableLevel, stream.NewestLevel, wording.Quote(text))
+	return 0, clierr.Usagef("--level must be from %d to %d, not %s", stream.OldestRunnableLevel, stream.NewestLevel, wording.Quote(text))
 }
 
 // followEarlierFiles returns node adjusted to the files that an earlier run has left in the output directory, which

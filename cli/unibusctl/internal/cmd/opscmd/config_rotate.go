@@ -10,6 +10,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -96,7 +97,7 @@ func parseSecrets(name string) ([]nodeconf.Secret, error) {
 			return []nodeconf.Secret{s}, nil
 		}
 	}
-	return nil, term.Usagef("secret name %s is not one of %s", wording.Quote(name), strings.Join(secretNames(), ", "))
+	return nil, clierr.Usagef("secret name %s is not one of %s", wording.Quote(name), strings.Join(secretNames(), ", "))
 }
 
 // rotatedSecret is one secret in the JSON output of config rotate.
@@ -204,7 +205,7 @@ func rotateSecretsOneStage(ctx context.Context, a *cmdutil.App, o configRotateOp
 func rotateSecrets(ctx context.Context, a *cmdutil.App, o configRotateOptions) error {
 	dir := o.node.Secrets
 	if o.access.Local != "" {
-		return &term.UsageError{
+		return &clierr.UsageError{
 			Problem: "on a single-machine cluster, rotate keys one stage at a time",
 			Next:    "run this command with --yes and --stage trust, issue and retire in turn, and run unibusctl local up after each",
 		}

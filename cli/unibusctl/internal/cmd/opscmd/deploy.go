@@ -7,9 +7,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func DeployCommand(a *cmdutil.App) *cli.Command {
@@ -72,14 +72,14 @@ func onlyNodesFlag(f *clusterFiles) cli.Flag {
 	}
 }
 
-func showUnits(ctx context.Context, c *term.Console, o deploy.Options, _ deploy.Sources) error {
+func showUnits(ctx context.Context, c dialog.Console, o deploy.Options, _ deploy.Sources) error {
 	return deploy.Status(ctx, c, o)
 }
 
 // deployNodesCommand completes command with flags and an action that calls run. It is for deploy commands that act on files
 // already installed on the nodes.
 func deployNodesCommand(
-	a *cmdutil.App, run func(context.Context, *term.Console, deploy.Options, deploy.Sources) error, command cli.Command,
+	a *cmdutil.App, run func(context.Context, dialog.Console, deploy.Options, deploy.Sources) error, command cli.Command,
 ) *cli.Command {
 	var f clusterFiles
 	command.Flags = []cli.Flag{cmdutil.InventoryFlag(&f.Inventory), onlyNodesFlag(&f), f.sshFlag()}
@@ -94,7 +94,7 @@ func deployNodesCommand(
 
 // deployContentCommand adds flags and an action to a deploy command that needs the files to install.
 func deployContentCommand(
-	a *cmdutil.App, run func(context.Context, *term.Console, deploy.Options, deploy.Sources) error, command cli.Command,
+	a *cmdutil.App, run func(context.Context, dialog.Console, deploy.Options, deploy.Sources) error, command cli.Command,
 ) *cli.Command {
 	var f clusterFiles
 	command.Flags = slices.Concat(f.flags(), f.programFlags(), []cli.Flag{onlyNodesFlag(&f), overwriteFlag(&f.Overwrite)})

@@ -11,10 +11,10 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/longwork"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/wording"
@@ -148,7 +148,7 @@ func withStoredDataAndRetries(ctx context.Context, a *cmdutil.App, dial dialFunc
 		isLastAttempt := attempt == maxBackupAttempts || time.Since(firstFailedAt) > failoverTimeout
 
 		// A failure before do was ever called isn't retried.
-		mayBeNodeFailure := hasBegun && term.ExitCode(err) == term.ExitUnavailable
+		mayBeNodeFailure := hasBegun && clierr.ExitCode(err) == clierr.ExitUnavailable
 		if isLastAttempt || !mayBeNodeFailure || !mayRetry() || stream.Pause(ctx, backupAttemptInterval) != nil {
 			return err
 		}

@@ -9,10 +9,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/longwork"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // A restore that advances for 100 hours ends only after that, or at --timeout, and says why and what is left.
@@ -36,7 +36,7 @@ func TestLongWorkEndsWhenItStalls(t *testing.T) {
 				<-ctx.Done()
 				return explainInterrupt(ctx, backup.Options{}, ctx.Err())
 			})
-			isFailure := term.ExitCode(err) == term.ExitUnavailable && !errors.Is(err, context.Canceled)
+			isFailure := clierr.ExitCode(err) == clierr.ExitUnavailable && !errors.Is(err, context.Canceled)
 			if took := time.Since(began); took != want.after || !isFailure || !strings.Contains(err.Error(), want.text) {
 				t.Errorf("--timeout %s: after %s: %v", timeout, took, err)
 			}

@@ -9,13 +9,13 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
 	"unibus.internal/cli/unibusctl/internal/ops/monitoring"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -40,7 +40,7 @@ type monitoringOptions struct {
 func (o *monitoringOptions) secretChange() (monitoring.SecretChange, error) {
 	switch {
 	case o.newSecret && o.addSecret:
-		return 0, term.Usagef("--new-secret revokes the existing secrets, and --add-secret keeps them: choose one")
+		return 0, clierr.Usagef("--new-secret revokes the existing secrets, and --add-secret keeps them: choose one")
 	case o.newSecret:
 		return monitoring.ReplaceSecrets, nil
 	case o.addSecret:

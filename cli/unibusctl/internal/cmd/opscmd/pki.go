@@ -10,7 +10,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
@@ -87,7 +89,7 @@ func (e *externalCA) flags(usage string) []cli.Flag {
 // read loads the CA from --client-ca and --client-ca-key. It returns nil if neither flag is set.
 func (e *externalCA) read(a *cmdutil.App) (*pki.KeyPair, error) {
 	if (e.cert == "") != (e.key == "") {
-		return nil, term.Usagef("--client-ca and --client-ca-key must be set together: to use an existing CA, provide both its certificate and its private key")
+		return nil, clierr.Usagef("--client-ca and --client-ca-key must be set together: to use an existing CA, provide both its certificate and its private key")
 	}
 	if e.cert == "" {
 		return nil, nil
@@ -166,7 +168,7 @@ func runPKIInit(a *cmdutil.App, o pkiInitOptions) error {
 	for _, role := range pki.CAs() {
 		rows = append(rows, pki.FileCertStatuses(o.dir.CACert(role), a.Now())...)
 	}
-	return printCertificates(&a.Console, term.OK, rows)
+	return printCertificates(&a.Console, diag.OK, rows)
 }
 
 // readOptionalInventory reads the inventory in file, or returns an empty inventory if file is "".
@@ -207,7 +209,7 @@ func pkiIssueCommand(a *cmdutil.App) *cli.Command {
 		},
 		Action: func(c *cli.Context) error {
 			if dir != "" && inventory == "" {
-				return term.Usagef("--inventory is missing: set it together with --dir, or omit both to use the cluster directory")
+				return clierr.Usagef("--inventory is missing: set it together with --dir, or omit both to use the cluster directory")
 			}
 
 			if err := findPKIFiles(a, &dir, &inventory); err != nil {
@@ -290,13 +292,13 @@ func pkiVerifyCommand(a *cmdutil.App) *cli.Command {
 					a.Printf("%s", formatPKIFinding(f))
 				}
 			}
-			if severity == term.OK && inv == nil && !a.JSON {
+			if severity == diag.OK && inv == nil && !a.JSON {
 				a.Infof("Not checked: whether each node has certificates for its addresses. That needs --inventory.")
 			}
 
 			return a.ReportCheck(map[string]any{
 				"status": severity, "files": report.Files,
-				"findings": append(term.Findings{}, report.Findings...),
+				"findings": append(diag.Findings{}, report.Findings...),
 			},
 				int(severity), fmt.Sprintf("PKI %s - %d files checked, %s", strings.ToUpper(severity.String()), report.Files, summary))
 		},
@@ -304,7 +306,7 @@ func pkiVerifyCommand(a *cmdutil.App) *cli.Command {
 }
 
 // formatPKIFinding formats a finding as "FILE: PROBLEM: FIX" for the pki commands, where FIX is the next command to run.
-func formatPKIFinding(f term.Finding) string {
+func formatPKIFinding(f diag.Finding) string {
 	return fmt.Sprintf("%s: %s: %s", f.File, f.Problem, f.Fix)
 }
 
@@ -348,10 +350,10 @@ func pkiStatusCommand(a *cmdutil.App) *cli.Command {
 		Action: func(c *cli.Context) error {
 			o.onNodes = o.onNodes || o.access.Local != "" // --local implies --nodes
 			if o.dir == "" && len(o.extraPorts) == 0 && !o.probePorts && !o.onNodes {
-				return term.Usagef("pki status needs --dir, --connect, --live or --nodes to select which certificates to check")
+				return clierr.Usagef("pki status needs --dir, --connect, --live or --nodes to select which certificates to check")
 			}
 			if o.onNodes && o.inventory == "" {
-				return term.Usagef("--nodes needs --inventory FILE, which lists the nodes to check")
+				return clierr.Usagef("--nodes needs --inventory FILE, which lists the nodes to check")
 			}
 			if err := resolveGivenInventory(a, o.inventory, &o.access); err != nil {
 				return err
@@ -392,18 +394,18 @@ func runPKIStatus(ctx context.Context, a *cmdutil.App, o pkiStatusOptions) error
 	}
 	rows = append(rows, rollout.PortCertificates(ctx, ports, o.dir, a.Timeout, a.Now())...)
 
-	severity := term.OK
+	severity := diag.OK
 	for _, r := range rows {
 		severity = severity.Worse(r.Severity)
 	}
 	if err := printCertificates(&a.Console, severity, rows); err != nil {
 		return err
 	}
-	return new(term.NewCheckResult(severity, fmt.Sprintf("PKI %s - %s", strings.ToUpper(severity.String()), pki.Summary(rows, severity))))
+	return new(diag.NewCheckResult(severity, fmt.Sprintf("PKI %s - %s", strings.ToUpper(severity.String()), pki.Summary(rows, severity))))
 }
 
 // printCertificates prints a table of certificates. severity is the overall status, for the JSON output.
-func printCertificates(c *term.Console, severity term.Severity, rows []pki.CertStatus) error {
+func printCertificates(c *term.Console, severity diag.Severity, rows []pki.CertStatus) error {
 	header := table.Row{"certificate", "role", "subject", "signed by", "expires", "left", "status"}
 	return term.PrintRows(c, map[string]any{"status": severity, "certificates": rows}, rows, header, func(cert pki.CertStatus) table.Row {
 		state := cert.Severity.String()

@@ -22,7 +22,7 @@ import (
 // that the API shows to the newcomer.
 func TestInviteNamesTheCAInUse(t *testing.T) {
 	a, _, _ := cmdtest.NewApp()
-	a.Now, a.Rand = time.Now, rand.Reader
+	a.Clock, a.Rand = time.Now, rand.Reader
 	var pairs []*pki.KeyPair
 	var both []byte
 	for range 2 {

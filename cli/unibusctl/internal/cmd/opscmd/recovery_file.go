@@ -11,11 +11,11 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // This file has the flags and prompts with which commands write and read a recovery file.
@@ -85,9 +85,9 @@ func (t *recoveryTarget) prepare(a *cmdutil.App) (err error) {
 	case t.recipients != nil: // already prepared; a pipe couldn't be read again
 		return nil
 	case a.IsStdin(t.file):
-		return term.Usagef("--%s needs the name of a file", t.fileFlag())
+		return clierr.Usagef("--%s needs the name of a file", t.fileFlag())
 	case t.hasPublicKeys() && t.passphraseFile != "":
-		return term.Usagef("encrypt the recovery file with either a passphrase or recipients (age public keys), not both")
+		return clierr.Usagef("encrypt the recovery file with either a passphrase or recipients (age public keys), not both")
 	case t.hasPublicKeys():
 		if t.recipients, err = readRecipients(t.publicKeys, t.recipientsFile); err != nil {
 			return bus.E(bus.Invalid, "cannot encrypt the recovery file: %w", err).
@@ -99,7 +99,7 @@ func (t *recoveryTarget) prepare(a *cmdutil.App) (err error) {
 	case a.CanAsk():
 		passphrase, err = askNewPassphrase(a)
 	default:
-		return term.Usagef("cannot ask for a passphrase for the recovery file: set --%[1]spassphrase-file or --%[1]srecipient", t.flagPrefix)
+		return clierr.Usagef("cannot ask for a passphrase for the recovery file: set --%[1]spassphrase-file or --%[1]srecipient", t.flagPrefix)
 	}
 	if err != nil {
 		return err
@@ -232,6 +232,6 @@ func (s *recoverySource) read(a *cmdutil.App) (*recovery.File, error) {
 		case a.CanAsk():
 			return a.ReadPassphrase("Passphrase of the recovery file")
 		}
-		return "", term.Usagef("cannot ask for the passphrase of the recovery file: set --passphrase-file FILE")
+		return "", clierr.Usagef("cannot ask for the passphrase of the recovery file: set --passphrase-file FILE")
 	})})
 }

@@ -10,7 +10,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/gitguard"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -47,7 +49,7 @@ func (o *newOperator) flags() []cli.Flag {
 // open decides where the cluster directory will be, and decrypts the recovery file into o.file.
 func (o *newOperator) open() (err error) {
 	if o.dir != "" && o.files.Inventory != "" {
-		return term.Usagef("--dir can't be combined with --inventory or UNIBUS_INVENTORY")
+		return clierr.Usagef("--dir can't be combined with --inventory or UNIBUS_INVENTORY")
 	}
 	o.files.Inventory = cmp.Or(o.files.Inventory, filepath.Join(o.dir, inventory.FileName))
 	if err := o.files.resolve(o.app, target.NewDirectory); err != nil {
@@ -130,7 +132,7 @@ func (o *newOperator) useProfile(inv *inventory.Inventory) error {
 
 	// Check the key file from the flag, and store its path in the profile first.
 	if a.IsStdin(a.Settings.Identity) {
-		return term.Usagef("--identity cannot be - (stdin), because the path of the key file must be saved in your profile")
+		return clierr.Usagef("--identity cannot be - (stdin), because the path of the key file must be saved in your profile")
 	}
 	if _, err := cmdutil.ReadKey(a.Settings.Identity); err != nil {
 		return err
@@ -164,7 +166,7 @@ func (o *newOperator) becomeAdmin(ctx context.Context, mayReplace bool) (recover
 		return "", err
 	}
 	defer direct.Close()
-	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+	ctx, cancel := a.WithTimeout(ctx, dialog.ChangeTimeout)
 	defer cancel()
 
 	if keyOwner, err := direct.User(ctx, key.NKey()); err == nil && keyOwner.Status != bus.Revoked && keyOwner.Handle != o.handle {

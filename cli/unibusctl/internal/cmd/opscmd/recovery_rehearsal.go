@@ -6,10 +6,10 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // This file tells a rehearsal of `recovery restore` from a real recovery. A rehearsal's backups have the same keys as
@@ -34,7 +34,7 @@ func oldClusterFlag(to *oldCluster) cli.Flag {
 			if state := oldCluster(text); state == oldClusterLost || state == oldClusterRunning {
 				return state, nil
 			}
-			return "", term.Usagef("--old-cluster must be lost or running")
+			return "", clierr.Usagef("--old-cluster must be lost or running")
 		}),
 	}
 }
@@ -60,7 +60,7 @@ func (r *clusterRestore) checkOldCluster() error {
 	case r.oldCluster == "" && (r.dryRun || r.filesOnly):
 		return nil
 	case r.oldCluster == "":
-		return &term.UsageError{
+		return &clierr.UsageError{
 			Problem: "--old-cluster is missing: a rehearsal must not upload backups to the destination of a cluster that is still running",
 			Next:    oldClusterHint,
 		}

@@ -9,6 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/localfile"
@@ -16,7 +17,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // clusterRestore is one run of recovery restore. This file decides what it does, and recovery_restore_steps.go does it.
@@ -109,10 +109,10 @@ func (r *clusterRestore) run(ctx context.Context) error {
 	// Anyone who had root on a node could have signed a backup, so the hosts that a backup lists must not decide who
 	// gets the keys.
 	if len(r.logins) == 0 && !r.filesOnly && !localfile.Exists(r.files.Inventory) {
-		return term.Usagef("no hosts were given: name the empty machines to restore onto, with one USER@HOST argument for each node")
+		return clierr.Usagef("no hosts were given: name the empty machines to restore onto, with one USER@HOST argument for each node")
 	}
 	if !r.options.IsGiven && !r.dryRun && !r.filesOnly {
-		return &term.UsageError{
+		return &clierr.UsageError{
 			Problem: "--revoked is missing: access that was removed after the lost cluster's last upload would work again",
 			Next:    "to see the time of that upload, add --dry-run. Then " + backup.StatementHint,
 		}
@@ -287,7 +287,7 @@ func (r *clusterRestore) moveNodes(ctx context.Context) error {
 
 	const manualHint = "to edit the node list in nodes.env yourself, run the command with --files-only and no HOST"
 	if len(r.logins) != len(oldInventory.Nodes) {
-		return &term.UsageError{Problem: fmt.Sprintf("the cluster has %d nodes: specify one host for each", len(oldInventory.Nodes)), Next: manualHint}
+		return &clierr.UsageError{Problem: fmt.Sprintf("the cluster has %d nodes: specify one host for each", len(oldInventory.Nodes)), Next: manualHint}
 	}
 
 	layout := install.Layout{Ports: oldInventory.Nodes[0].Ports, RouteNetwork: oldInventory.RouteNetwork}

@@ -9,13 +9,13 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -72,12 +72,12 @@ func (r *clusterRestore) listBackups(ctx context.Context) error {
 	case err != nil:
 		return err
 	case destination == nil:
-		return &term.UsageError{
+		return &clierr.UsageError{
 			Problem: "--backups is missing, and the recovery file lists no place to look for backups",
 			Next:    "add --backups with a directory or an rclone REMOTE:BUCKET. See: unibusctl help recover",
 		}
 	case len(hosts) == 0:
-		return term.Usagef("no hosts were given: name the empty machines to restore onto, so that they can download the backups from %s; or use local "+
+		return clierr.Usagef("no hosts were given: name the empty machines to restore onto, so that they can download the backups from %s; or use local "+
 			"backups with --backups DIR", destination)
 	}
 
@@ -118,7 +118,7 @@ func (r *clusterRestore) newHosts() ([]*remote.Host, error) {
 	inv.Nodes = inv.Nodes[:min(len(inv.Nodes), len(r.logins))]
 	for i := range inv.Nodes {
 		if !inventory.IsLogin(r.logins[i]) {
-			return nil, term.Usagef("argument %s is not an ssh login of the form [USER@]HOST", wording.Quote(r.logins[i]))
+			return nil, clierr.Usagef("argument %s is not an ssh login of the form [USER@]HOST", wording.Quote(r.logins[i]))
 		}
 		inv.Nodes[i].SSH = r.logins[i]
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/consequence"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
@@ -78,27 +79,27 @@ func RestoreCommand(a *cmdutil.App) *cli.Command {
 			source.wanted = backup.Wanted{Room: room, Account: account, Stream: onlyStream}
 			switch {
 			case source.path == "" && source.wanted == backup.Wanted{}:
-				return &term.UsageError{
+				return &clierr.UsageError{
 					Problem: "FILE is missing: specify a backup, or choose what to restore with --account NAME --stream NAME, or --room ROOM",
 					Next:    "unibusctl restore --help; for a lost cluster: unibusctl recovery restore --help",
 				}
 			case c.IsSet("stream") && !c.IsSet("account"):
-				return term.Usagef("--stream must be used with --account")
+				return clierr.Usagef("--stream must be used with --account")
 			case c.IsSet("as") && (onlyStream == "" || o.Accounts.As == onlyStream):
-				return term.Usagef("--as needs --stream, and the two names must differ: --as restores a copy of that stream under a new name")
+				return clierr.Usagef("--as needs --stream, and the two names must differ: --as restores a copy of that stream under a new name")
 			case c.IsSet("account"):
 				for _, other := range []string{"room", "merge", "revoked", "ignore-backup", "revive-tokens", "state-backup", "skip-account", "without-messages"} {
 					if c.IsSet(other) {
-						return term.Usagef("--account restores the streams of one account and nothing else, so it can't be combined with --%s", other)
+						return clierr.Usagef("--account restores the streams of one account and nothing else, so it can't be combined with --%s", other)
 					}
 				}
 				return runRestoreAccount(c.Context, a, source, account, onlyStream, o)
 			case c.IsSet("room") && (o.Merge || o.IsGiven):
-				return term.Usagef("--room doesn't restore users, so it can't be combined with --merge or --revoked")
+				return clierr.Usagef("--room doesn't restore users, so it can't be combined with --merge or --revoked")
 			case c.IsSet("room") && c.IsSet("revive-tokens"):
-				return term.Usagef("--room doesn't restore users, so it can't be combined with --revive-tokens")
+				return clierr.Usagef("--room doesn't restore users, so it can't be combined with --revive-tokens")
 			case c.IsSet("room") && (source.statePath != "" || len(o.Ignored) > 0):
-				return term.Usagef("--room doesn't restore users, so it can't be combined with --state-backup or --ignore-backup")
+				return clierr.Usagef("--room doesn't restore users, so it can't be combined with --state-backup or --ignore-backup")
 			case c.IsSet("room"):
 				return runRestoreRoom(c.Context, a, source, room, o, busSeed)
 			}
@@ -268,7 +269,7 @@ func backupExtractCommand(a *cmdutil.App) *cli.Command {
 		Action: func(c *cli.Context) error {
 			source.wanted.Room = room
 			if out == "-" {
-				return term.Usagef("--out needs the name of a new directory: several files cannot go to stdout")
+				return clierr.Usagef("--out needs the name of a new directory: several files cannot go to stdout")
 			}
 
 			opened, err := openRestorableBackup(c.Context, a, source)
@@ -552,5 +553,5 @@ func explainInterrupt(ctx context.Context, o backup.Options, err error) error {
 	case errors.Is(context.Cause(ctx), context.DeadlineExceeded), longwork.HasStalled(ctx): // timed out or stalled, rather than interrupted by the user
 		return errors.New("fully restored streams are kept, but " + consequenceNote)
 	}
-	return &term.OutcomeError{Err: errors.New("interrupted: " + consequenceNote)}
+	return &clierr.OutcomeError{Err: errors.New("interrupted: " + consequenceNote)}
 }

@@ -6,8 +6,8 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // revokedFlag returns the --revoked flag, with which the operator says who has lost access since a backup.
@@ -21,7 +21,7 @@ func revokedFlag(statement *backup.Statement) cli.Flag {
 			case slices.Equal(users, []string{"none"}):
 				return nil
 			case slices.Contains(users, "none"):
-				return term.Usagef("--revoked none can't be combined with other users. For a user who is called none, specify their key")
+				return clierr.Usagef("--revoked none can't be combined with other users. For a user who is called none, specify their key")
 			}
 			statement.Revoked = users
 			return nil

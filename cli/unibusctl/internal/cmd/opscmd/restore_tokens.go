@@ -7,9 +7,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/control/rescue"
 )
 
@@ -26,7 +26,7 @@ func reviveTokensFlag(choice *rescue.TokenChoice) cli.Flag {
 			for _, word := range words {
 				id, err := bus.ParseLoginTokenID(word)
 				if err != nil {
-					return term.Usagef("--revive-tokens takes all, none, or IDs of login tokens (16 hex digits each)")
+					return clierr.Usagef("--revive-tokens takes all, none, or IDs of login tokens (16 hex digits each)")
 				}
 				choice.IDs = append(choice.IDs, id)
 			}

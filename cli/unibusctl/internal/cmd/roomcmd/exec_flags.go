@@ -7,8 +7,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // execTimeoutVariable sets the limit of --exec for a service whose command line is fixed.
@@ -35,7 +35,7 @@ func resolveExecTimeout(a *cmdutil.App, limit *time.Duration, byDefault time.Dur
 
 	if text := a.Getenv(execTimeoutVariable); *limit == 0 && text != "" {
 		if *limit, err = bus.ParseDuration(text); err != nil {
-			return term.Usagef("environment variable %s: %v", execTimeoutVariable, err)
+			return clierr.Usagef("environment variable %s: %v", execTimeoutVariable, err)
 		}
 	}
 

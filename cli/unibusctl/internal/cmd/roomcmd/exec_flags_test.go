@@ -24,7 +24,7 @@ func TestExecTimeoutSources(t *testing.T) {
 	} {
 		a := &cmdutil.App{}
 		a.Timeout = 2 * time.Second
-		a.Getenv = func(name string) string { return map[string]string{"UNIBUS_EXEC_TIMEOUT": c.variable}[name] }
+		a.Env = func(name string) string { return map[string]string{"UNIBUS_EXEC_TIMEOUT": c.variable}[name] }
 		a.Settings.Origins = []cmdutil.SettingOrigin{{Name: "timeout", From: c.timeoutFrom}}
 		limit := c.flag
 		if err := resolveExecTimeout(a, &limit, time.Hour); limit != c.want || (err != nil) != (c.want == 0) {

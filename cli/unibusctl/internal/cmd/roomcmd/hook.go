@@ -15,6 +15,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -127,7 +128,7 @@ func readTemplate(file string) (string, error) {
 		return "", bus.E(bus.Invalid, "the template %s is empty", file).WithHint("omit --template to use the default message format")
 	}
 	if _, err := hook.Parse(string(text)); err != nil {
-		return "", bus.E(bus.Invalid, "%s: %w", file, term.ExplainSyntax(string(text), err))
+		return "", bus.E(bus.Invalid, "%s: %w", file, wording.ExplainSyntax(string(text), err))
 	}
 	return string(text), nil
 }
@@ -303,7 +304,7 @@ func issueHookSecret(
 		}
 		if err == nil && !created.Change.Verified {
 			err = &cmdutil.UnconfirmedError{Err: bus.E(bus.Unavailable,
-				"%s: %w: a node may briefly reject the hook's new secret", created.Change.What, term.ErrNotConfirmed).WithHint("unibusctl hook list %s", created.Hook.Room)}
+				"%s: %w: a node may briefly reject the hook's new secret", created.Change.What, clierr.ErrNotConfirmed).WithHint("unibusctl hook list %s", created.Hook.Room)}
 		}
 		return err
 	})

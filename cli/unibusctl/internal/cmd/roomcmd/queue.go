@@ -10,10 +10,11 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/rooms/forward"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -84,7 +85,7 @@ func parseGrace(s string) (time.Duration, error) {
 	}
 	d, err := bus.ParseDuration(s)
 	if err != nil {
-		return 0, term.Usagef("--grace must be a duration such as 30s or 10m, not %s", wording.Quote(s))
+		return 0, clierr.Usagef("--grace must be a duration such as 30s or 10m, not %s", wording.Quote(s))
 	}
 	return d, nil
 }
@@ -102,7 +103,7 @@ func withQueue(
 	return WithMessagingSession(a, func(session *messaging.Session) error {
 		return session.InRoom(ctx, room, func(ctx context.Context, r *client.Room) error {
 			return a.Watch(ctx, func() error {
-				ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+				ctx, cancel := a.WithTimeout(ctx, dialog.ChangeTimeout)
 				defer cancel()
 
 				queue, err := openQueue(ctx, r)
@@ -157,7 +158,7 @@ func queueSetCommand(a *cmdutil.App) *cli.Command {
 		Before: queueArgs(&room, &cfg.Name),
 		Action: func(c *cli.Context) error {
 			if len(cfg.Topics) == 0 && cfg.MaxDeliver == 0 && cfg.AckWait == 0 && cfg.MaxAckPending == 0 {
-				return term.Usagef("nothing to change: set --topic, --max-deliver, --ack-wait or --max-pending")
+				return clierr.Usagef("nothing to change: set --topic, --max-deliver, --ack-wait or --max-pending")
 			}
 
 			return withQueue(c.Context, a, room,
@@ -239,7 +240,7 @@ func runQueueDelete(ctx context.Context, a *cmdutil.App, r *client.Room, q clien
 		return err
 	}
 
-	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+	ctx, cancel := a.WithTimeout(ctx, dialog.ChangeTimeout)
 	defer cancel()
 	if err := r.DeleteQueue(ctx, q.Name); err != nil {
 		return err
@@ -287,7 +288,7 @@ func queueWorkCommand(a *cmdutil.App) *cli.Command {
 		Before: queueArgs(&o.Room, &o.Queue),
 		Action: func(c *cli.Context) error {
 			if strings.TrimSpace(o.Command.Command) == "" { // otherwise an unset variable in a script would make every job succeed
-				return term.Usagef("--exec needs a command")
+				return clierr.Usagef("--exec needs a command")
 			}
 			if err := resolveExecTimeout(a, &o.Command.Timeout, jobTimeout); err != nil {
 				return err

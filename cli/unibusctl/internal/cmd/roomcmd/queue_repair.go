@@ -11,8 +11,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/wording"
 )
 
@@ -117,7 +118,7 @@ func (o *deadLetterOptions) command(c *cli.Command, run func(context.Context) er
 		cmdutil.AppendArg(&o.selection.Jobs, parseJobNumber))
 	c.Action = func(c *cli.Context) error {
 		if o.selection.All == (len(o.selection.Jobs) > 0) { // exactly one of the two is required
-			return &term.UsageError{Problem: "specify the job numbers, or use --all for all dead letters", Next: o.listCommand()}
+			return &clierr.UsageError{Problem: "specify the job numbers, or use --all for all dead letters", Next: o.listCommand()}
 		}
 		return run(c.Context)
 	}
@@ -132,7 +133,7 @@ func (o *deadLetterOptions) listCommand() string {
 func parseJobNumber(s string) (uint64, error) {
 	n, err := strconv.ParseUint(strings.TrimPrefix(s, "#"), 10, 53)
 	if err != nil || n == 0 {
-		return 0, term.Usagef("%s is not a valid job number", wording.Quote(s))
+		return 0, clierr.Usagef("%s is not a valid job number", wording.Quote(s))
 	}
 	return n, nil
 }
@@ -242,7 +243,7 @@ func runQueueDiscard(ctx context.Context, a *cmdutil.App, api *client.Client, o 
 }
 
 func fetchQueueStatus(ctx context.Context, a *cmdutil.App, api *client.Client, room bus.RoomID, name string) (bus.QueueStatus, error) {
-	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+	ctx, cancel := a.WithTimeout(ctx, dialog.ChangeTimeout)
 	defer cancel()
 	return api.QueueStatus(ctx, room, name)
 }
@@ -272,7 +273,7 @@ func pauseCommand(a *cmdutil.App, pause bool, c *cli.Command) *cli.Command {
 	c.Before = queueArgs(&room, &name)
 	c.Action = func(c *cli.Context) error {
 		return cmdutil.WithQueueAPI(a, func(api *client.Client) error {
-			ctx, cancel := a.WithTimeout(c.Context, term.ChangeTimeout)
+			ctx, cancel := a.WithTimeout(c.Context, dialog.ChangeTimeout)
 			defer cancel()
 
 			setPaused := api.ResumeQueue
@@ -316,7 +317,7 @@ func runQueuePurge(ctx context.Context, a *cmdutil.App, api *client.Client, room
 		return err
 	}
 
-	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+	ctx, cancel := a.WithTimeout(ctx, dialog.ChangeTimeout)
 	defer cancel()
 	purged, err := api.PurgeQueue(ctx, room, name)
 	if err != nil {

@@ -13,10 +13,10 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/rooms/forward"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // defaultIdle is how long a request for all responses waits for another one before it ends. It is needed because the requester
@@ -73,7 +73,7 @@ func RequestCommand(a *cmdutil.App) *cli.Command {
 			cmdutil.AppendArg(&textArgs, cmdutil.ParseString)),
 		Action: func(c *cli.Context) error {
 			if all && c.IsSet("count") {
-				return term.Usagef("--count can't be combined with --all, which waits for a response from every machine in the room")
+				return clierr.Usagef("--count can't be combined with --all, which waits for a response from every machine in the room")
 			}
 			if err := checkBatch(o, all, batch); err != nil {
 				return err
@@ -95,11 +95,11 @@ func parseRequestTopic(s string) (string, error) {
 func checkBatch(o messaging.RequestOptions, all bool, batch messaging.BatchOptions) error {
 	switch {
 	case batch.StopOnFailure && batch.Size == 0:
-		return term.Usagef("--stop-on-failure needs --batch N, because otherwise all machines get the request at once")
+		return clierr.Usagef("--stop-on-failure needs --batch N, because otherwise all machines get the request at once")
 	case batch.Size > 0 && !all:
-		return term.Usagef("--batch needs --all")
+		return clierr.Usagef("--batch needs --all")
 	case batch.Size > 0 && !strings.Contains(o.Topic, bus.HandlePlaceholder):
-		return term.Usagef("topic %s reaches all machines at once. To use --batch, put {handle} in the topic as a placeholder for "+
+		return clierr.Usagef("topic %s reaches all machines at once. To use --batch, put {handle} in the topic as a placeholder for "+
 			"each machine's username, as in 'cmd.{handle}.restart'", o.Topic)
 	case !all:
 		// Without --all, nothing replaces {handle}, so the topic must be valid as it is.
@@ -128,9 +128,9 @@ func (h headerValue) Set(line string) error {
 func runRequest(ctx context.Context, a *cmdutil.App, o messaging.RequestOptions, text string, all bool, batch messaging.BatchOptions) (err error) {
 	switch {
 	case o.Max < 0 || o.Idle < 0:
-		return term.Usagef("--count and --idle must be 0 or more")
+		return clierr.Usagef("--count and --idle must be 0 or more")
 	case a.Timeout > messaging.MaxRequestTimeout:
-		return term.Usagef("--timeout must be at most 1m, the longest that a request can wait")
+		return clierr.Usagef("--timeout must be at most 1m, the longest that a request can wait")
 	case o.Max == 0: // --count 0 collects responses until they stop arriving
 		o.Idle = cmp.Or(o.Idle, defaultIdle)
 	}
@@ -186,11 +186,11 @@ func ReplyCommand(a *cmdutil.App) *cli.Command {
 		Action: func(c *cli.Context) error {
 			switch {
 			case (forwarder.Command == "") == (len(textArgs) == 0): // exactly one of the two is required
-				return term.Usagef("after ROOM and TOPIC, give either the TEXT of the response or --exec COMMAND")
+				return clierr.Usagef("after ROOM and TOPIC, give either the TEXT of the response or --exec COMMAND")
 			case o.Topic == "":
-				return term.Usagef("TOPIC is empty; to answer requests on all topics, use '>'")
+				return clierr.Usagef("TOPIC is empty; to answer requests on all topics, use '>'")
 			case o.Count < 0 || o.Concurrency < 1:
-				return term.Usagef("--count must be 0 or more, and --concurrency 1 or more")
+				return clierr.Usagef("--count must be 0 or more, and --concurrency 1 or more")
 			case forwarder.Command != "":
 				o.Command = &forwarder
 				if err := resolveExecTimeout(a, &forwarder.Timeout, messaging.MaxRequestTimeout); err != nil {

@@ -13,7 +13,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
@@ -28,7 +30,7 @@ func withFiles(a *cmdutil.App, do func(m cmdutil.MemberClient) error) error {
 // publishEncryptionKey publishes the member's public encryption key if the room is encrypted, so that an owner can
 // encrypt the room's key for them.
 func publishEncryptionKey(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, id bus.RoomID) error {
-	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+	ctx, cancel := a.WithTimeout(ctx, dialog.ChangeTimeout)
 	defer cancel()
 	room, err := m.API.RoomInfo(ctx, id)
 	if err == nil && room.Encrypted {
@@ -62,7 +64,7 @@ func roomPutCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.AppendArg(&o.paths, cmdutil.ParseString)),
 		Action: func(c *cli.Context) error {
 			if o.name != "" && len(o.paths) > 1 {
-				return term.Usagef("--name works with only one file, but you specified %d", len(o.paths))
+				return clierr.Usagef("--name works with only one file, but you specified %d", len(o.paths))
 			}
 			return withFiles(a, func(m cmdutil.MemberClient) error { return putFiles(c.Context, a, m, o) })
 		},
@@ -113,7 +115,7 @@ func putFiles(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o roo
 			if len(files) > 1 {
 				a.Infof("%d of %s stored before file %s failed", storedCount, wording.CountWere(len(files), "file"), f.name)
 			}
-			return &term.OutcomeError{Err: err}
+			return &clierr.OutcomeError{Err: err}
 		}
 	}
 	return nil
@@ -124,7 +126,7 @@ func putFiles(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o roo
 func openUpload(a *cmdutil.App, path, name string) (upload, error) {
 	if name == "" {
 		if path == "-" {
-			return upload{}, term.Usagef("to upload from stdin, give the file a name with --name")
+			return upload{}, clierr.Usagef("to upload from stdin, give the file a name with --name")
 		}
 		name = filepath.Base(path)
 	}
@@ -216,7 +218,7 @@ func getFile(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o room
 			return err
 		}
 		if a.JSON {
-			return term.Usagef("can't write both the file and JSON to stdout: omit --json")
+			return clierr.Usagef("can't write both the file and JSON to stdout: omit --json")
 		}
 		_, err = download(out)
 		return err
@@ -260,7 +262,7 @@ func roomFilesCommand(a *cmdutil.App) *cli.Command {
 
 // listFiles prints the files in a room, followed by how much of its quota they use.
 func listFiles(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, id bus.RoomID) error {
-	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
+	ctx, cancel := a.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 	list, err := m.API.Blobs(ctx, id)
 	if err != nil {
@@ -292,7 +294,7 @@ func roomRemoveFileCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl room rm ops runbook.pdf --yes",
 		Before: func(c *cli.Context) error {
 			if c.NArg() == 1 {
-				return &term.UsageError{
+				return &clierr.UsageError{
 					Problem: "NAME is missing: specify the file to delete. Note that the command room rm only deletes files, while room " +
 						"archive closes the room itself",
 					Next: bus.Command("unibusctl room files %s, or unibusctl room archive %s", c.Args().First(),
@@ -307,7 +309,7 @@ func roomRemoveFileCommand(a *cmdutil.App) *cli.Command {
 					return err
 				}
 
-				ctx, cancel := a.WithTimeout(c.Context, term.ChangeTimeout)
+				ctx, cancel := a.WithTimeout(c.Context, dialog.ChangeTimeout)
 				defer cancel()
 				change, err := m.API.DeleteBlob(ctx, id, name)
 				if err != nil {

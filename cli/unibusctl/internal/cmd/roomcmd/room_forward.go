@@ -13,7 +13,10 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/diag"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/rooms/forward"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -105,11 +108,11 @@ func roomForwardersCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			if nameToRemove != "" && room == "" {
-				return term.Usagef("--remove needs the ROOM argument, to identify which room's forwarder to delete")
+				return clierr.Usagef("--remove needs the ROOM argument, to identify which room's forwarder to delete")
 			}
 
 			return cmdutil.WithMemberClient(a, "forwarders belong to users", func(m cmdutil.MemberClient) error {
-				ctx, cancel := a.WithTimeout(c.Context, term.ReadTimeout)
+				ctx, cancel := a.WithTimeout(c.Context, dialog.ReadTimeout)
 				defer cancel()
 				if nameToRemove != "" {
 					return removeForwarder(ctx, m, room, nameToRemove)
@@ -177,9 +180,9 @@ func printForwarders(a *cmdutil.App, forwarders []bus.ForwardInfo) error {
 
 	switch {
 	case withoutWorker > 0:
-		return a.ReportCheck(doc, int(term.Critical), fmt.Sprintf("FORWARDS CRITICAL - no machine works on %d of %d", withoutWorker, len(forwarders)))
+		return a.ReportCheck(doc, int(diag.Critical), fmt.Sprintf("FORWARDS CRITICAL - no machine works on %d of %d", withoutWorker, len(forwarders)))
 	case stalled > 0:
-		return a.ReportCheck(doc, int(term.Warning), fmt.Sprintf("FORWARDS WARNING - the target of %d of %d refuses", stalled, len(forwarders)))
+		return a.ReportCheck(doc, int(diag.Warning), fmt.Sprintf("FORWARDS WARNING - the target of %d of %d refuses", stalled, len(forwarders)))
 	}
-	return a.ReportCheck(doc, int(term.OK), fmt.Sprintf("FORWARDS OK - %d", len(forwarders)))
+	return a.ReportCheck(doc, int(diag.OK), fmt.Sprintf("FORWARDS OK - %d", len(forwarders)))
 }

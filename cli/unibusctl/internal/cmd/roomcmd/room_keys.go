@@ -11,7 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/internal/wording"
 )
 
@@ -162,7 +162,7 @@ func runRoomCheck(ctx context.Context, a *cmdutil.App, onlyRoom bus.RoomID) erro
 		return nil
 	})
 	if bus.CodeOf(err) == bus.Unavailable {
-		return &term.CheckResult{Code: int(term.Unknown), Line: "UNKNOWN: " + term.OneLine(err.Error())}
+		return &diag.CheckResult{Code: int(diag.Unknown), Line: "UNKNOWN: " + wording.OneLine(err.Error())}
 	}
 	if err != nil {
 		return err
@@ -191,7 +191,7 @@ func runRoomCheck(ctx context.Context, a *cmdutil.App, onlyRoom bus.RoomID) erro
 	}
 
 	return a.ReportCheck(map[string]any{"rooms": statuses}, code,
-		[]string{"OK", "WARNING", "CRITICAL"}[code]+": "+term.OneLine(strings.Join(findings, "; ")))
+		[]string{"OK", "WARNING", "CRITICAL"}[code]+": "+wording.OneLine(strings.Join(findings, "; ")))
 }
 
 // formatRekeyReasons lists why a room needs a new key. A reason that concerns a user begins with the start of that
@@ -389,7 +389,7 @@ func keysIfEncrypted(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id 
 // warnRekeyFailed prints a warning and the next command if err, the result of a rekey, is not nil.
 func warnRekeyFailed(a *cmdutil.App, id bus.RoomID, err error) {
 	if err != nil {
-		a.Infof("the room's key was not changed: %s", term.OneLine(err.Error()))
+		a.Infof("the room's key was not changed: %s", wording.OneLine(err.Error()))
 		a.Infof("ask a room owner to run: %s", bus.Command("unibusctl room rekey %s", id))
 	}
 }

@@ -6,9 +6,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func roomLastCommand(a *cmdutil.App) *cli.Command {
@@ -27,7 +27,7 @@ func roomLastCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.ParseInto(&topic, bus.ParseTopic)),
 		Action: func(c *cli.Context) error {
 			if raw && a.JSON {
-				return term.Usagef("set --raw or --json, not both")
+				return clierr.Usagef("set --raw or --json, not both")
 			}
 			return WithMessagingSession(a, func(session *messaging.Session) error { return session.Last(c.Context, id, topic, raw) })
 		},
@@ -42,7 +42,7 @@ func ifLastFlag(to **uint64) cli.Flag {
 		Action: cmdutil.ParseIntoNew(to, func(s string) (uint64, error) {
 			seq, err := strconv.ParseUint(s, 10, 63)
 			if err != nil {
-				return 0, term.Usagef("--if-last needs a sequence number, or 0 if you expect no previous message")
+				return 0, clierr.Usagef("--if-last needs a sequence number, or 0 if you expect no previous message")
 			}
 			return seq, nil
 		}),

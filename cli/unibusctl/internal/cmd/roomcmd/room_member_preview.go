@@ -9,13 +9,13 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 )
 
 // printRoomAddPlan prints what `room add` would do, for --dry-run.
 func printRoomAddPlan(ctx context.Context, a *cmdutil.App, o roomAddOptions) error {
 	var previews []bus.AccessPreview
-	err := a.WithBackend(ctx, term.ChangeTimeout, func(ctx context.Context, b cmdutil.Backend) error {
+	err := a.WithBackend(ctx, dialog.ChangeTimeout, func(ctx context.Context, b cmdutil.Backend) error {
 		if len(o.users) > 1 {
 			if err := checkUsersExist(ctx, a, b, o.room, o.users); err != nil {
 				return err
@@ -66,7 +66,7 @@ func checkRoomAdd(ctx context.Context, a *cmdutil.App, o roomAddOptions) error {
 		return nil
 	}
 
-	return a.WithBackend(ctx, term.ChangeTimeout, func(ctx context.Context, b cmdutil.Backend) error {
+	return a.WithBackend(ctx, dialog.ChangeTimeout, func(ctx context.Context, b cmdutil.Backend) error {
 		if err := checkUsersExist(ctx, a, b, o.room, o.users); err != nil {
 			return err
 		}

@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -67,7 +68,7 @@ func roomAddCommand(a *cmdutil.App) *cli.Command {
 		Action: func(c *cli.Context) error {
 			o.roleIsSet = c.IsSet("role")
 			if o.allTopics && o.topics.Permissions() != nil {
-				return term.Usagef("--all-topics can't be combined with --subscribe or --publish")
+				return clierr.Usagef("--all-topics can't be combined with --subscribe or --publish")
 			}
 
 			if o.dryRun {
@@ -287,7 +288,7 @@ func checkUsersExist(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id 
 		_, roleErr := bus.ParseRoomRole(user)
 		switch {
 		case bus.CodeOf(err) == bus.NotFound && isAdd && roleErr == nil: // the name is a role, so the user probably forgot --role
-			return &term.UsageError{
+			return &clierr.UsageError{
 				Problem: fmt.Sprintf("there is no user %s, and nothing was changed: did you mean --role %s?", user, user),
 				Next: bus.Command("%s %s %s --role %s", bus.ShellLiteral(a.Command), id,
 					slices.DeleteFunc(slices.Clone(users), func(s string) bool { return s == user }), user),
@@ -346,9 +347,9 @@ func roomAcceptCommand(a *cmdutil.App) *cli.Command {
 			setsAutoAccept := c.IsSet("auto-from")
 			switch {
 			case setsAutoAccept && id != "":
-				return term.Usagef("unexpected argument %q", id)
+				return clierr.Usagef("unexpected argument %q", id)
 			case !setsAutoAccept && id == "":
-				return term.Usagef("ROOM is missing")
+				return clierr.Usagef("ROOM is missing")
 			}
 
 			if err := cmdutil.RequireAPI(a); err != nil { // so the backend below is the API client

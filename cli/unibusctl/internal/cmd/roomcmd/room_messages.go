@@ -11,10 +11,11 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/rooms/forward"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 const fromUsage = "`now|start|SEQUENCE|TIME|DURATION`: where to start, such as 42, 2027-01-31T12:00Z, or 10m for ten minutes ago"
@@ -74,11 +75,11 @@ func runRoomPub(ctx context.Context, a *cmdutil.App, o roomPubOptions) (err erro
 	switch {
 	case fromStdin && o.lines != "all":
 		if o.IfLast != nil {
-			return term.Usagef("--if-last applies to a single message, but each line of stdin is sent separately. Pass the message as an " +
+			return clierr.Usagef("--if-last applies to a single message, but each line of stdin is sent separately. Pass the message as an " +
 				"argument, or add --lines all to send all of stdin as one message")
 		}
 		if o.ID != "" {
-			return term.Usagef("--id applies to a single message, but each line of stdin is sent separately. Pass the message as an " +
+			return clierr.Usagef("--id applies to a single message, but each line of stdin is sent separately. Pass the message as an " +
 				"argument, or add --lines all to send all of stdin as one message")
 		}
 		lines := messaging.LineOptions{Topic: o.Topic, AsJSON: o.lines == "json", ReplacesExportedTopic: o.hasTopic}
@@ -96,7 +97,7 @@ func runRoomPub(ctx context.Context, a *cmdutil.App, o roomPubOptions) (err erro
 	}
 
 	if len(o.Data) == 0 {
-		return &term.UsageError{
+		return &clierr.UsageError{
 			Problem: "the message is empty, so it was not sent",
 			Next:    bus.Command(`echo '{"text":""}' | unibusctl room pub %s --lines json, if you meant to send an empty message`, o.room),
 		}
@@ -145,7 +146,7 @@ func roomSubCommand(a *cmdutil.App) *cli.Command {
 		Action: func(c *cli.Context) (err error) {
 			switch {
 			case opts.Count < 0:
-				return term.Usagef("--count must be 0 or more")
+				return clierr.Usagef("--count must be 0 or more")
 			case forwarder.Command != "":
 				opts.Forwarder = &forwarder
 				if !c.IsSet("from") { // with --state, the default must not skip a backlog
@@ -158,7 +159,7 @@ func roomSubCommand(a *cmdutil.App) *cli.Command {
 					return err
 				}
 			case forwarder.CursorFile != "":
-				return term.Usagef("--state needs --exec COMMAND")
+				return clierr.Usagef("--state needs --exec COMMAND")
 			}
 
 			return WithMessagingSession(a, func(session *messaging.Session) error { return session.Subscribe(c.Context, opts) })
@@ -194,14 +195,14 @@ func roomPipeCommand(a *cmdutil.App) *cli.Command {
 		})),
 		Action: func(c *cli.Context) error {
 			if !a.JSON {
-				return &term.UsageError{
+				return &clierr.UsageError{
 					Problem: "room pipe is meant for scripts, and needs --json",
 					Next:    "unibusctl room pipe --json; for human-readable output, use unibusctl room sub ROOM",
 				}
 			}
 
 			if responder.Queue != "" && responder.Topic == "" {
-				return term.Usagef("--queue needs --requests TOPIC")
+				return clierr.Usagef("--queue needs --requests TOPIC")
 			}
 			return WithMessagingSession(a, func(session *messaging.Session) error { return session.Pipe(c.Context, rooms, responder) })
 		},
@@ -239,7 +240,7 @@ func roomHistoryCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			if limit < 0 {
-				return term.Usagef("--limit must be 0 or more")
+				return clierr.Usagef("--limit must be 0 or more")
 			}
 			return WithMessagingSession(a, func(session *messaging.Session) error {
 				printed, err := session.History(c.Context, id, from, filter, limit)
@@ -255,6 +256,6 @@ func roomHistoryCommand(a *cmdutil.App) *cli.Command {
 // WithMessagingSession runs do with a messaging session of the --identity user.
 func WithMessagingSession(a *cmdutil.App, do func(session *messaging.Session) error) error {
 	return cmdutil.WithMemberClient(a, "only room members can send and read messages", func(m cmdutil.MemberClient) error {
-		return do(cmdutil.NewMessagingSession(a, m, term.Program))
+		return do(cmdutil.NewMessagingSession(a, m, dialog.Program))
 	})
 }

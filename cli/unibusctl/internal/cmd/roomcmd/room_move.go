@@ -11,9 +11,9 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/access"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // roomMoveCommand returns the "room move" command.
@@ -66,7 +66,7 @@ type roomMove struct {
 // last, so that everyone who reads it is already in the new room.
 func runRoomMove(ctx context.Context, a *cmdutil.App, from, to bus.RoomID) error {
 	if from == to {
-		return term.Usagef("ROOM and NEW are the same room: specify a different room as NEW")
+		return clierr.Usagef("ROOM and NEW are the same room: specify a different room as NEW")
 	}
 
 	var move roomMove

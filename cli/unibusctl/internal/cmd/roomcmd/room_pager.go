@@ -16,12 +16,13 @@ import (
 	"rsc.io/qr"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/cli/unibusctl/internal/rooms/forward"
 	"unibus.internal/cli/unibusctl/internal/rooms/ntfy"
 	"unibus.internal/cli/unibusctl/internal/rooms/pager"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // pageTimeout limits one run of the pager's command. The next page has to wait for that run.
@@ -183,15 +184,15 @@ func (p *pagerCommand) configure(a *cmdutil.App, c *cli.Context) error {
 	// server.
 	switch {
 	case p.Room == "":
-		return term.Usagef("ROOM is missing")
+		return clierr.Usagef("ROOM is missing")
 	case p.server == nil && p.Forwarder.Command == "":
-		return term.Usagef("the pager needs --ntfy URL, --exec COMMAND or both")
+		return clierr.Usagef("the pager needs --ntfy URL, --exec COMMAND or both")
 	case p.server == nil && p.link != "":
-		return term.Usagef("--link needs --ntfy URL")
+		return clierr.Usagef("--link needs --ntfy URL")
 	case p.ExecFrom > 1 && (p.server == nil || p.Forwarder.Command == ""):
-		return term.Usagef("--exec-from needs both --ntfy URL and --exec COMMAND")
+		return clierr.Usagef("--exec-from needs both --ntfy URL and --exec COMMAND")
 	case (user == "") != (password == ""), token != "" && user != "": // half a login, or two kinds of login
-		return term.Usagef("to log in to ntfy, set either NTFY_TOKEN, or NTFY_USER and NTFY_PASSWORD")
+		return clierr.Usagef("to log in to ntfy, set either NTFY_TOKEN, or NTFY_USER and NTFY_PASSWORD")
 	case p.server == nil: // ntfy isn't used, so it needs no login
 	case token+user != "": // a token or a username is set
 		// Put the login into the server's URL. ntfy takes a token as the password of an empty username.
@@ -210,7 +211,7 @@ func (p *pagerCommand) configure(a *cmdutil.App, c *cli.Context) error {
 func parseWait(s string) (time.Duration, error) {
 	wait, err := time.ParseDuration(s)
 	if err != nil || wait < 10*time.Second {
-		return 0, term.Usagef("--wait must be 10s or more, such as 5m")
+		return 0, clierr.Usagef("--wait must be 10s or more, such as 5m")
 	}
 	return wait, nil
 }
@@ -220,7 +221,7 @@ func minimumParser(flag string, minimum int) func(string) (int, error) {
 	return func(s string) (int, error) {
 		n, err := strconv.Atoi(s)
 		if err != nil || n < minimum {
-			return 0, term.Usagef("%s must be a whole number, %d or more", flag, minimum)
+			return 0, clierr.Usagef("%s must be a whole number, %d or more", flag, minimum)
 		}
 		return n, nil
 	}
@@ -258,20 +259,20 @@ func (p *pagerCommand) run(ctx context.Context, a *cmdutil.App) error {
 		}
 
 		if p.MemoryFile == "" && a.UsesCredentialKey() {
-			return term.Usagef("when the pager logs in with a credential, you must set --state FILE. The pager uses that file to " +
+			return clierr.Usagef("when the pager logs in with a credential, you must set --state FILE. The pager uses that file to " +
 				"remember which users have a working phone")
 		}
 
 		// By default, the pager saves its state beside the user's key file.
 		p.MemoryFile = cmp.Or(p.MemoryFile, fmt.Sprintf("%s.pager.%s.%s", a.Settings.Identity, p.Room, p.Name))
-		return pager.Run(ctx, cmdutil.NewMessagingSession(a, m, term.Program), p.Options)
+		return pager.Run(ctx, cmdutil.NewMessagingSession(a, m, dialog.Program), p.Options)
 	})
 }
 
 // printNtfyLink prints the link and QR code with which a user's phone subscribes to pages, and sends the user a request
 // to confirm the phone. It fails if the user can't be paged.
 func printNtfyLink(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, opts pager.Options, username bus.Handle) error {
-	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
+	ctx, cancel := a.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 
 	members, err := m.API.Members(ctx, opts.Room, false /* include former members */)

@@ -7,9 +7,10 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/rooms/pager"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/setting"
 	"unibus.internal/internal/wording"
 )
@@ -41,7 +42,7 @@ func readPagerFile(a *cmdutil.App, path string) (pagerFile, error) {
 	}
 	parsed, err := pager.ParseEnvFile(data)
 	if err != nil {
-		return nil, term.Usagef("--env-file: %v", err)
+		return nil, clierr.Usagef("--env-file: %v", err)
 	}
 
 	for _, line := range parsed.Ignored { // systemd ignores them too
@@ -72,7 +73,7 @@ func readPagerFile(a *cmdutil.App, path string) (pagerFile, error) {
 func readEnvFile(a *cmdutil.App, path string) ([]byte, error) {
 	data, err := a.ReadFileOrStdin(path, maxEnvFileBytes)
 	if errors.Is(err, bus.ErrFileTooLarge) {
-		return nil, term.Usagef("--env-file is larger than %s", wording.FormatSize(maxEnvFileBytes))
+		return nil, clierr.Usagef("--env-file is larger than %s", wording.FormatSize(maxEnvFileBytes))
 	}
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "cannot open --env-file: %w", err)
@@ -83,9 +84,9 @@ func readEnvFile(a *cmdutil.App, path string) ([]byte, error) {
 // invalidValueError returns the error for the setting name, which comes from the file or else from the environment.
 func (f pagerFile) invalidValueError(name string, err error) error {
 	if line, ok := f[name]; ok {
-		return term.Usagef("invalid setting %s of --env-file, line %d: %v", name, line.Line, err)
+		return clierr.Usagef("invalid setting %s of --env-file, line %d: %v", name, line.Line, err)
 	}
-	return term.Usagef("invalid value in the variable %s: %v", name, err)
+	return clierr.Usagef("invalid value in the variable %s: %v", name, err)
 }
 
 // warnUnknownVariables warns about variables in the --env-file that nothing appears to use. They may be typos, and a
@@ -95,7 +96,7 @@ func (p *pagerCommand) warnUnknownVariables(a *cmdutil.App, file pagerFile) {
 	for _, s := range p.settings() {
 		known = append(known, s.variable)
 	}
-	known = append(known, setting.Names(term.Program)...) // under systemd the file is also the environment, so it may hold unibusctl's own settings
+	known = append(known, setting.Names(dialog.Program)...) // under systemd the file is also the environment, so it may hold unibusctl's own settings
 
 	for _, name := range slices.Sorted(maps.Keys(file)) {
 		isForNetwork := strings.HasPrefix(name, "SSL_CERT_") || strings.HasSuffix(strings.ToUpper(name), "_PROXY")
@@ -103,6 +104,6 @@ func (p *pagerCommand) warnUnknownVariables(a *cmdutil.App, file pagerFile) {
 			continue
 		}
 		a.WarnAlways("%s in --env-file may be a typo: this variable isn't a pager setting, and doesn't appear in the --exec command (line %d)%s",
-			name, file[name].Line, term.DidYouMean(strings.ToUpper(name), known))
+			name, file[name].Line, wording.DidYouMean(strings.ToUpper(name), known))
 	}
 }

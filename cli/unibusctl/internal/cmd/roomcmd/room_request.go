@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
@@ -68,7 +69,7 @@ func roomRequestsCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			return cmdutil.WithMemberClient(a, "requests for access are answered over the API", func(m cmdutil.MemberClient) error {
-				ctx, cancel := a.WithTimeout(c.Context, term.ReadTimeout)
+				ctx, cancel := a.WithTimeout(c.Context, dialog.ReadTimeout)
 				defer cancel()
 				requests, err := m.API.AccessRequests(ctx, room)
 				if err != nil {

@@ -11,8 +11,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -227,13 +227,13 @@ func showForwarders(a *cmdutil.App, forwarders []bus.ForwardInfo) error {
 		return table.Row{f.Room, f.Name, f.Handle, status, f.Next, worker} // Next is the cursor
 	})
 
-	verdict := &term.CheckResult{Line: "OK: " + wording.Pluralize(len(forwarders), "forwarder") + " running."}
+	verdict := &diag.CheckResult{Line: "OK: " + wording.Pluralize(len(forwarders), "forwarder") + " running."}
 	switch withoutWorker, stalled := countByStatus[bus.ForwarderNoWorker], countByStatus[bus.ForwarderStalled]; {
 	case withoutWorker > 0:
-		verdict.Code = int(term.Critical)
+		verdict.Code = int(diag.Critical)
 		verdict.Line = "CRITICAL: " + wording.Pluralize(withoutWorker, "forwarder") + " without an active worker."
 	case stalled > 0:
-		verdict.Code = int(term.Warning)
+		verdict.Code = int(diag.Warning)
 		verdict.Line = "WARNING: " + wording.Pluralize(stalled, "forwarder") + " stalled: the --exec command keeps failing."
 	case len(forwarders) == 0:
 		verdict.Line = "No forwarders. To start one: unibusctl room forward --help"

@@ -9,8 +9,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // CheckCommand returns `unibusctl check`, which tests message delivery on every node.
@@ -47,7 +47,7 @@ func CheckCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// runCheck runs the delivery check, in room if one is given. It always returns a *term.CheckResult.
+// runCheck runs the delivery check, in room if one is given. It always returns a *diag.CheckResult.
 func runCheck(ctx context.Context, a *cmdutil.App, o messaging.CheckOptions, room string) (err error) {
 	if room != "" {
 		o.Room, err = bus.ParseRoomID(room)
@@ -61,8 +61,8 @@ func runCheck(ctx context.Context, a *cmdutil.App, o messaging.CheckOptions, roo
 			})
 	}
 
-	if !errors.As(err, new(*term.CheckResult)) { // monitoring systems understand only check results
-		err = &term.CheckResult{Code: int(term.Unknown), Line: "UNKNOWN: " + err.Error()}
+	if !errors.As(err, new(*diag.CheckResult)) { // monitoring systems understand only check results
+		err = &diag.CheckResult{Code: int(diag.Unknown), Line: "UNKNOWN: " + err.Error()}
 	}
 	return err
 }

@@ -5,9 +5,10 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/health/condition"
 )
 
@@ -15,7 +16,7 @@ import (
 // says so.
 func fetchStreamHealth(ctx context.Context, reach nodes.Reach) ([]nodes.StreamHealth, error) {
 	if reach.OpsSeed == "" {
-		return nil, &term.UsageError{
+		return nil, &clierr.UsageError{
 			Problem: "--direct needs the ops seed (the operator key, ops.nk): set --ops-seed FILE or UNIBUS_OPS_SEED",
 			Next:    "unibusctl env",
 		}
@@ -68,7 +69,7 @@ func runClusterCheck(ctx context.Context, a *cmdutil.App, o clusterCheckOptions)
 	endpoints := a.Endpoints()
 	health, err := fetchHealth(ctx, a)
 	if err != nil {
-		return &term.CheckResult{Code: int(term.Unknown), Line: "UNKNOWN: " + err.Error()}
+		return &diag.CheckResult{Code: int(diag.Unknown), Line: "UNKNOWN: " + err.Error()}
 	}
 
 	// Gather the evidence. Monitoring runs this every minute, so fetch the detailed cluster report only if the nodes'
@@ -83,7 +84,7 @@ func runClusterCheck(ctx context.Context, a *cmdutil.App, o clusterCheckOptions)
 	// With direct access to NATS, also check the streams, and try writing to them.
 	if a.Settings.Direct || o.isDeep {
 		if evidence.Streams, err = fetchStreamHealth(ctx, endpoints); err != nil {
-			return &term.CheckResult{Code: 2, Line: "CRITICAL: " + err.Error()} // Nagios's code for CRITICAL
+			return &diag.CheckResult{Code: 2, Line: "CRITICAL: " + err.Error()} // Nagios's code for CRITICAL
 		}
 		evidence.Writes = endpoints.ProbeWrites(ctx)
 	}
@@ -104,7 +105,7 @@ func runClusterCheck(ctx context.Context, a *cmdutil.App, o clusterCheckOptions)
 		jsonDoc["conditions"] = conditions
 
 		deepResult := checkDeep(ctx, a, endpoints, o.busSeed, jsonDoc)
-		deepIsWorse := result.Code < int(term.Critical) && deepResult.Code > result.Code
+		deepIsWorse := result.Code < int(diag.Critical) && deepResult.Code > result.Code
 		hasLostRoom := verdict.State == nodes.StreamsFail && verdict.Has(condition.RoomLost)
 		deepSaysMore := (verdict.State == nodes.HasWarnings || hasLostRoom) && deepResult.Code == result.Code
 		if verdict.State == nodes.Healthy || deepIsWorse || deepSaysMore {

@@ -5,16 +5,16 @@ import (
 	"time"
 
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
 )
 
 // checkDeep compares the contents of all streams' replicas, and returns the result of that check. It prints the
 // differences and the streams that couldn't be fully compared, and adds the details to doc, the command's JSON output.
-func checkDeep(ctx context.Context, a *cmdutil.App, reach nodes.Reach, busSeed string, doc map[string]any) term.CheckResult {
+func checkDeep(ctx context.Context, a *cmdutil.App, reach nodes.Reach, busSeed string, doc map[string]any) diag.CheckResult {
 	// The comparison reads the rooms' streams, which needs the seed of their NATS account (BUS). By default it is
 	// beside the operator's seed.
 	seed, err := cmdutil.FindBusSeed(busSeed, reach.OpsSeed, "")

@@ -11,6 +11,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
@@ -56,7 +57,7 @@ func connListCommand(a *cmdutil.App) *cli.Command {
 		},
 		Action: func(c *cli.Context) error {
 			if q.Subject != "" && q.Account == "" {
-				return term.Usagef("--subject needs --account ACCOUNT to say which account it is in")
+				return clierr.Usagef("--subject needs --account ACCOUNT to say which account it is in")
 			}
 			if c.Bool("busiest") {
 				return runConnBusiest(c.Context, a, q)
@@ -166,9 +167,9 @@ func connKickCommand(a *cmdutil.App) *cli.Command {
 		Action: func(c *cli.Context) error {
 			switch {
 			case c.IsSet("cid") && o.cid == 0:
-				return term.Usagef("--cid needs the number of a connection, as shown by unibusctl conn list")
+				return clierr.Usagef("--cid needs the number of a connection, as shown by unibusctl conn list")
 			case o.cid != 0 && o.server == "":
-				return term.Usagef("--cid also needs --server NODE, because connection IDs are only unique within one server")
+				return clierr.Usagef("--cid also needs --server NODE, because connection IDs are only unique within one server")
 			}
 			return runConnKick(c.Context, a, o)
 		},

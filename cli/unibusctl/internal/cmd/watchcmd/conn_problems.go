@@ -8,8 +8,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/wording"
 )
 
@@ -43,7 +44,7 @@ func connProblemsCommand(a *cmdutil.App) *cli.Command {
 // runConnProblems prints the rejected logins and dropped connections that match q.
 func runConnProblems(ctx context.Context, a *cmdutil.App, q bus.ConnectionEventQuery) error {
 	if a.Settings.Direct {
-		return &term.UsageError{
+		return &clierr.UsageError{
 			Problem: "this command doesn't work with --direct, which bypasses the membership services that track rejected logins and disconnects",
 			Next:    "unibusctl --direct audit list --kind denial",
 		}
@@ -55,7 +56,7 @@ func runConnProblems(ctx context.Context, a *cmdutil.App, q bus.ConnectionEventQ
 	}
 	defer api.Close()
 
-	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
+	ctx, cancel := a.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 	list, err := api.ConnectionEvents(ctx, q)
 	if err != nil {

@@ -11,7 +11,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -124,7 +126,7 @@ func runConsumerDelete(ctx context.Context, a *cmdutil.App, api *client.Client, 
 		return err
 	}
 
-	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+	ctx, cancel := a.WithTimeout(ctx, dialog.ChangeTimeout)
 	defer cancel()
 	if err := api.DeleteConsumer(ctx, room, user, name); err != nil {
 		return err
@@ -134,7 +136,7 @@ func runConsumerDelete(ctx context.Context, a *cmdutil.App, api *client.Client, 
 
 // findConsumerUser returns the user who has a consumer with this name. It fails unless there is exactly one.
 func findConsumerUser(ctx context.Context, a *cmdutil.App, api *client.Client, room bus.RoomID, name string) (string, error) {
-	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+	ctx, cancel := a.WithTimeout(ctx, dialog.ChangeTimeout)
 	defer cancel()
 	consumers, err := api.Consumers(ctx, room)
 	if err != nil {
@@ -154,5 +156,5 @@ func findConsumerUser(ctx context.Context, a *cmdutil.App, api *client.Client, r
 	case 1:
 		return users[0], nil
 	}
-	return "", term.Usagef("the consumer name is ambiguous, because %d users have a consumer %s: name one with --user", len(users), name)
+	return "", clierr.Usagef("the consumer name is ambiguous, because %d users have a consumer %s: name one with --user", len(users), name)
 }

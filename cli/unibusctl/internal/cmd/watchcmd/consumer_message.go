@@ -11,9 +11,10 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/streamclient"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -37,7 +38,7 @@ func (t *consumerTarget) parseStream(_ *cli.Context, name string) error {
 		return err
 	}
 	if q.Account == "" {
-		return &term.UsageError{Problem: "specify the stream with its account, such as shop/ORDERS", Next: "unibusctl consumer list"}
+		return &clierr.UsageError{Problem: "specify the stream with its account, such as shop/ORDERS", Next: "unibusctl consumer list"}
 	}
 	t.account, t.stream = q.Account, q.Stream
 	return nil
@@ -53,7 +54,7 @@ func parseAppConsumerName(s string) (string, error) {
 func parseStreamSeq(s string) (uint64, error) {
 	seq, err := strconv.ParseUint(s, 10, 64)
 	if err != nil || seq == 0 {
-		return 0, term.Usagef("%s is not a message's sequence number, such as 37", wording.Quote(s))
+		return 0, clierr.Usagef("%s is not a message's sequence number, such as 37", wording.Quote(s))
 	}
 	return seq, nil
 }
@@ -105,7 +106,7 @@ func withConsumer(
 	ctx context.Context, a *cmdutil.App, t consumerTarget, consumerToAck string, do func(*streamclient.Client, *streamclient.Consumer) error,
 ) error {
 	return cmdutil.WithMemberClient(a, "reading messages needs a user with access to the account", func(m cmdutil.MemberClient) error {
-		ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+		ctx, cancel := a.WithTimeout(ctx, dialog.ChangeTimeout)
 		defer cancel()
 
 		cfg := client.DialConfig{URLs: strings.Split(a.Settings.NATSURL, ","), CAFile: a.Settings.CA, Identity: m.Id, Name: a.Command, API: m.API}
@@ -136,7 +137,7 @@ func runConsumerSkip(ctx context.Context, a *cmdutil.App, t consumerTarget, stre
 		return err
 	}
 
-	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+	ctx, cancel := a.WithTimeout(ctx, dialog.ChangeTimeout)
 	defer cancel()
 	after, err := stream.Skip(ctx, t.consumer, consumer.CreatedAt, t.seq)
 	if err != nil {
@@ -145,5 +146,5 @@ func runConsumerSkip(ctx context.Context, a *cmdutil.App, t consumerTarget, stre
 
 	after.Message = consumer.Message // the result still shows the skipped message
 	return a.PrintResult(consumerDetail{t.account, after}, "Skipped message %d. Consumer %s now has %s.",
-		t.seq, term.OneLine(t.consumer), wording.Pluralize(after.Unacked, "unacknowledged message"))
+		t.seq, wording.OneLine(t.consumer), wording.Pluralize(after.Unacked, "unacknowledged message"))
 }

@@ -11,12 +11,13 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/internal/wording"
 )
@@ -80,17 +81,17 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 	// Validate the options.
 	switch {
 	case o.Reach.OpsSeed == "":
-		return &term.UsageError{
+		return &clierr.UsageError{
 			Problem: "doctor needs the ops seed (the operator key, ops.nk): set --ops-seed FILE or UNIBUS_OPS_SEED",
 			Next:    "unibusctl env",
 		}
 	case o.Reach.CA == "":
 		return cmdutil.MissingCAError()
 	case (o.Etc == "") != (o.Node == ""): // --etc is the configuration directory of the node that --node names
-		return term.Usagef("--etc and --node must be set together")
+		return clierr.Usagef("--etc and --node must be set together")
 	}
 	if _, err := sys.TLSConfig(o.Reach.CA); err != nil {
-		return &term.CheckResult{Code: int(term.Unknown), Line: "DOCTOR UNKNOWN - " + err.Error()}
+		return &diag.CheckResult{Code: int(diag.Unknown), Line: "DOCTOR UNKNOWN - " + err.Error()}
 	}
 
 	// Load the inventory that the user named. Otherwise use the default one, if it matches this cluster.
@@ -99,7 +100,7 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 			return err
 		}
 		if o.Node != "" && !slices.ContainsFunc(o.Inventory.Nodes, func(n inventory.Node) bool { return n.Name == o.Node }) {
-			return term.Usagef("there is no node %s in %s", wording.Quote(o.Node), inventoryPath)
+			return clierr.Usagef("there is no node %s in %s", wording.Quote(o.Node), inventoryPath)
 		}
 	}
 	if inventoryPath == "" {
@@ -157,7 +158,7 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 		return printAllDoctorChecks(a, diagnosis, conditions, expiriesOf(nodeReports.Attention), took)
 	}
 	var names map[string]string
-	if diagnosis.Worst() != term.OK {
+	if diagnosis.Worst() != diag.OK {
 		names = nodeNamesByAddress(context.WithoutCancel(ctx), a) // a dead node may have used up ctx's timeout
 	}
 	return showDoctorSummary(a, diagnosis, took, names)
@@ -185,10 +186,10 @@ func printAllDoctorChecks(a *cmdutil.App, report doctor.Report, conditions []nod
 	failedChecks := report.Failed()
 
 	if !a.JSON {
-		statusWords := map[term.Severity]string{term.OK: "OK", term.Warning: "WARN", term.Critical: "FAIL", term.Unknown: "UNKNOWN"}
+		statusWords := map[diag.Severity]string{diag.OK: "OK", diag.Warning: "WARN", diag.Critical: "FAIL", diag.Unknown: "UNKNOWN"}
 		for _, c := range report.Checks {
 			guaranteeLabel := "verified"
-			if c.Status != term.OK {
+			if c.Status != diag.OK {
 				guaranteeLabel = "not verified"
 			}
 			line := fmt.Sprintf("%-7s %-8s %-17s %s (%s: %s)", statusWords[c.Status], c.Node, c.Name, c.Detail, guaranteeLabel, c.Guarantee)
@@ -207,7 +208,7 @@ func printAllDoctorChecks(a *cmdutil.App, report doctor.Report, conditions []nod
 	}
 
 	line := fmt.Sprintf("DOCTOR OK - %d checks on %d nodes in %s", len(report.Checks), report.Nodes, took.Round(100*time.Millisecond))
-	if worst != term.OK {
+	if worst != diag.OK {
 		line = fmt.Sprintf("DOCTOR %s - %d of %d checks: %s", strings.ToUpper(worst.String()), len(failedChecks), len(report.Checks),
 			strings.Join(failedChecks, ", "))
 	}

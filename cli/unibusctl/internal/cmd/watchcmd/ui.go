@@ -8,8 +8,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ui"
 )
 
@@ -44,18 +45,18 @@ func UICommand(a *cmdutil.App) *cli.Command {
 // browser.
 func runUI(ctx context.Context, a *cmdutil.App, listen string, openBrowser bool) error {
 	if a.UsesCredentialKey() {
-		return &term.UsageError{Problem: "the web UI needs a key file, because it records which messages you have read next to that " +
+		return &clierr.UsageError{Problem: "the web UI needs a key file, because it records which messages you have read next to that " +
 			"file. Log in with a personal profile instead of a credential", Next: "unibusctl help ci"}
 	}
 
 	return cmdutil.WithMemberClient(a, "the web UI needs a user's identity", func(m cmdutil.MemberClient) error {
 		// If the user's key was rotated, take over the encrypted rooms of the old key.
-		startupCtx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+		startupCtx, cancel := a.WithTimeout(ctx, dialog.ChangeTimeout)
 		cmdutil.InheritRooms(startupCtx, a, m)
 		cancel()
 
 		// Check that the cluster accepts the user.
-		startupCtx, cancel = a.WithTimeout(ctx, term.ReadTimeout)
+		startupCtx, cancel = a.WithTimeout(ctx, dialog.ReadTimeout)
 		_, err := m.API.Me(startupCtx)
 		cancel()
 		if err != nil && bus.CodeOf(err) != bus.Unavailable { // without a quorum the web UI still starts, and shows the problem
@@ -66,7 +67,7 @@ func runUI(ctx context.Context, a *cmdutil.App, listen string, openBrowser bool)
 			Listen: listen, Open: openBrowser, API: m.API, Reach: a.Endpoints(), PrefsFile: a.Settings.Identity + readCursorsSuffix, Rand: a.Rand,
 			Bus: client.DialConfig{
 				URLs: strings.Split(a.Settings.NATSURL, ","), CAFile: a.Settings.CA, Identity: m.Id,
-				Name: term.Program + " ui", API: m.API, Keys: m.Keys,
+				Name: dialog.Program + " ui", API: m.API, Keys: m.Keys,
 			},
 			JoinCommand: func(ctx context.Context, token string) (string, error) {
 				pin, err := cmdutil.CAPin(ctx, a)

@@ -12,11 +12,12 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/health/condition"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/wording"
@@ -84,7 +85,7 @@ func startNodesHint(a *cmdutil.App, names string, count int) string {
 // is in a critical state. Otherwise it returns nil, after printing a warning if a link between nodes is failing.
 func reportIfNotServing(a *cmdutil.App, verdict nodes.Verdict, health []nodes.Health) error {
 	if len(verdict.Missing()) == 0 { // every node is serving
-		if verdict.State.Severity() == term.Critical {
+		if verdict.State.Severity() == diag.Critical {
 			return bus.E(bus.Unavailable, "%s", verdict.Headline()).WithHint(troubleshootingCommand)
 		}
 
@@ -127,13 +128,13 @@ func clusterSummary(verdict nodes.Verdict, attention *bus.Attention) string {
 		return fmt.Sprintf("DOWN: %s. For safety, unibus is rejecting changes and new connections.", verdict.Headline())
 	case verdict.State == nodes.NoLogins, verdict.State == nodes.StreamsFail:
 		return fmt.Sprintf("CRITICAL: %s. %s.", verdict.Headline(), serving)
-	case severity == term.Warning && len(verdict.Missing()) > 0:
+	case severity == diag.Warning && len(verdict.Missing()) > 0:
 		return fmt.Sprintf("DEGRADED: %s. %s, without redundancy.", verdict.Headline(), serving)
 	case verdict.State == nodes.HasWarnings && len(verdict.ProblemsOf(nodes.ProblemCopying)) > 0:
 		return fmt.Sprintf("WARNING: %s. %s, but it isn't safe to stop one yet.", verdict.Headline(), serving)
-	case severity == term.OK && attention != nil && attention.Total > 0:
+	case severity == diag.OK && attention != nil && attention.Total > 0:
 		return fmt.Sprintf("WARNING: %s, but %s.", verdict.Headline(), attentionSummary(attention))
-	case severity == term.OK && len(verdict.Advisories) > 0:
+	case severity == diag.OK && len(verdict.Advisories) > 0:
 		return fmt.Sprintf("OK: all %d nodes are serving, but see %s below.", len(verdict.Nodes), wording.Pluralize(len(verdict.Advisories), "problem"))
 	}
 	return fmt.Sprintf("%s: %s.", strings.ToUpper(severity.String()), verdict.Headline())
@@ -168,7 +169,7 @@ func showClusterStatus(a *cmdutil.App, health []nodes.Health, clusterReport *bus
 
 	err = errors.Join(err, showSites(a, attention), showAttention(a, attention))
 	if err == nil && reportIfNotServing(a, verdict, health) != nil {
-		return &term.CheckResult{Code: term.ExitUnavailable} // the reason is printed already, so only set the exit code
+		return &diag.CheckResult{Code: clierr.ExitUnavailable} // the reason is printed already, so only set the exit code
 	}
 	return err
 }

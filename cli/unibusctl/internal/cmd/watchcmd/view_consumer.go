@@ -11,7 +11,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/streamclient"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -116,7 +115,7 @@ func previewPayload(data []byte) string {
 // describeSkip returns what the user should know before confirming `consumer skip`, such as whether the message will be
 // deleted.
 func describeSkip(a *cmdutil.App, t consumerTarget, c *streamclient.Consumer) []string {
-	lines := []string{term.OneLine(fmt.Sprintf("Consumer %s of %s will never deliver message %d (%s) again.",
+	lines := []string{wording.OneLine(fmt.Sprintf("Consumer %s of %s will never deliver message %d (%s) again.",
 		c.Name, t.fullStreamName(), t.seq, c.Message.Subject))}
 	if c.Note != "" {
 		lines = append(lines, "WARNING: "+c.Note)

@@ -9,14 +9,14 @@ import (
 	"time"
 
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // showDoctorSummary prints a summary of doctor's report for a terminal, and the checks that have not passed. names maps the
 // address of a node that does not answer to its name. If a check didn't pass, the returned error carries the exit code.
 func showDoctorSummary(a *cmdutil.App, report doctor.Report, took time.Duration, names map[string]string) error {
-	failed := slices.DeleteFunc(slices.Clone(report.Checks), func(c doctor.Check) bool { return c.Status == term.OK })
+	failed := slices.DeleteFunc(slices.Clone(report.Checks), func(c doctor.Check) bool { return c.Status == diag.OK })
 	if len(failed) == 0 {
 		err := a.PrintWrapped("OK: all %d checks passed on %d nodes in %s.", len(report.Checks), report.Nodes, took.Round(100*time.Millisecond))
 		printDoctorAdvice(a, report)
@@ -50,7 +50,7 @@ func showDoctorSummary(a *cmdutil.App, report doctor.Report, took time.Duration,
 		err = errors.Join(err, a.PrintWrapped("Next: %s", startNodesHint(a, strings.Join(down, ", "), len(down))))
 	}
 	printDoctorAdvice(a, report)
-	return cmp.Or(err, error(&term.CheckResult{Code: int(report.Worst())}))
+	return cmp.Or(err, error(&diag.CheckResult{Code: int(report.Worst())}))
 }
 
 // downNodes returns the nodes on which, according to the failed checks, neither the NATS server nor the API responds.
@@ -82,7 +82,7 @@ func showFailedChecks(a *cmdutil.App, failed []doctor.Check, withRemedies bool) 
 			name += fmt.Sprintf(" and %d more", more)
 		}
 
-		statusWord := map[term.Severity]string{term.Warning: "WARN", term.Critical: "FAIL", term.Unknown: "UNKNOWN"}[first.Status]
+		statusWord := map[diag.Severity]string{diag.Warning: "WARN", diag.Critical: "FAIL", diag.Unknown: "UNKNOWN"}[first.Status]
 		err = errors.Join(err, a.PrintWrapped("%s %s %s: %s", statusWord, first.Node, name, first.Detail))
 
 		nextHasSameHint := len(failed) > 0 && failed[0].Hint == first.Hint

@@ -9,7 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 // showSites prints a table with one row for each remote site. attention may be nil.
@@ -20,7 +20,7 @@ func showSites(a *cmdutil.App, attention *bus.Attention) error {
 	header := table.Row{"site", "link", "version", "to cluster", "to site", "problem"}
 	return errors.Join(a.PrintText("\n"), cmdutil.ShowList(a, attention.Sites, header, func(s bus.SiteStatus) table.Row {
 		return table.Row{
-			siteName(s), describeLink(a, s), term.OneLine(s.Version), describeBacklog(s.BacklogToCluster), describeBacklog(s.BacklogToSite),
+			siteName(s), describeLink(a, s), wording.OneLine(s.Version), describeBacklog(s.BacklogToCluster), describeBacklog(s.BacklogToSite),
 			joinSiteProblems(s),
 		}
 	}))

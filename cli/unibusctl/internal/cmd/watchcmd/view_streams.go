@@ -75,7 +75,7 @@ func printAppStreams(a *cmdutil.App, list bus.AppStreamList) error {
 		}
 
 		replicas := fmt.Sprintf("%d/%d", s.CurrentReplicas, s.Replicas)
-		row := table.Row{term.OneLine(streamFullName(s)), streamStatus(s), s.Messages, streamSize(s), full, reserved, replicas, s.Consumers, cmp.Or(s.Leader, "-")}
+		row := table.Row{wording.OneLine(streamFullName(s)), streamStatus(s), s.Messages, streamSize(s), full, reserved, replicas, s.Consumers, cmp.Or(s.Leader, "-")}
 		return row[:len(header)] // the short table omits the last two columns
 	})
 
@@ -97,7 +97,7 @@ func printAppConsumers(a *cmdutil.App, list bus.AppConsumerList) error {
 	}
 
 	err := term.PrintRows(&a.Console, list, list.Consumers, append(table.Row{"stream"}, consumerHeader()...), func(c bus.AppConsumerInfo) table.Row {
-		return append(table.Row{term.OneLine(string(c.Account) + "/" + c.Stream)}, consumerRow(a, c)...)
+		return append(table.Row{wording.OneLine(string(c.Account) + "/" + c.Stream)}, consumerRow(a, c)...)
 	})
 
 	noteOmitted(a, len(list.Consumers), list.Total)
@@ -125,7 +125,7 @@ func consumerRow(a *cmdutil.App, c bus.AppConsumerInfo) table.Row {
 	case c.Deliveries == 0:
 		delivered = "never"
 	}
-	return table.Row{term.OneLine(c.Name), c.Condition, c.Pending, c.Unacked, c.Redelivered, delivered}
+	return table.Row{wording.OneLine(c.Name), c.Condition, c.Pending, c.Unacked, c.Redelivered, delivered}
 }
 
 // printAppStream prints the output of `stream show`: a stream's details, its consumers, and advice.
@@ -373,7 +373,7 @@ func showAttention(a *cmdutil.App, attention *bus.Attention) (err error) {
 			err = a.PrintText("\nNeeds attention:\n")
 		}
 		if strings.HasPrefix(line, " ") { // a command is never wrapped
-			err = errors.Join(err, a.PrintText("  "+a.CompleteCommands(term.OneLine(line))+"\n"))
+			err = errors.Join(err, a.PrintText("  "+a.CompleteCommands(wording.OneLine(line))+"\n"))
 		} else {
 			err = errors.Join(err, a.PrintWrapped("%s", line))
 		}

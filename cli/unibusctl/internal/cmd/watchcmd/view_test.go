@@ -11,9 +11,9 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdtest"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/health/condition"
 )
 
@@ -26,7 +26,7 @@ func fixtureDoctorReport(down int) (r doctor.Report) {
 			c := doctor.Check{Node: fmt.Sprintf("n%d", i+1), Name: name}
 			if i >= 3-down {
 				c.Node = c.Node + ".example.org:4250"
-				c.Status = term.Critical
+				c.Status = diag.Critical
 				c.Detail = "does not answer: connection refused"
 				c.IsSilent = name != "cert.api"
 				c.Hint = "systemctl status unibus-nats"
@@ -36,7 +36,7 @@ func fixtureDoctorReport(down int) (r doctor.Report) {
 	}
 	for _, name := range []string{"KV_UNIBUS_handles", "KV_UNIBUS_users"} {
 		r.Checks = append(r.Checks, doctor.Check{
-			Node: "cluster", Name: "bucket " + name, Status: []term.Severity{term.OK, term.Warning, term.Critical}[down],
+			Node: "cluster", Name: "bucket " + name, Status: []diag.Severity{diag.OK, diag.Warning, diag.Critical}[down],
 			Detail: []string{"", "R2, leader n2, followers current 1/2", "no leader"}[down],
 			Hint:   "nats --context unibus-ops stream info " + name,
 		})

@@ -16,7 +16,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/procgroup"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
@@ -148,7 +148,7 @@ func startDrillCluster(ctx context.Context, serverPath string, accounts sys.AppA
 		cmd := exec.CommandContext(ctx, serverPath, "-c", conf)
 		cmd.Dir = c.dir
 		cmd.Env = []string{}
-		term.SetProcessGroup(cmd) // Ctrl-C reaches only unibusctl, which then stops the servers
+		procgroup.Detach(cmd) // Ctrl-C reaches only unibusctl, which then stops the servers
 		if err := cmd.Start(); err != nil {
 			return nil, fmt.Errorf("the restore drill cannot start %s: %w", serverPath, err)
 		}

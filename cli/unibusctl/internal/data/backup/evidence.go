@@ -8,7 +8,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/backup/nodestate"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/rescue"
@@ -40,7 +40,7 @@ func missingStatementError(at time.Time) error {
 //
 // It returns a bus.Conflict error if the restore would add records that aren't known to be current, unless o has the
 // operator's statement or is a dry run.
-func (r *Restorable) UseEvidence(ctx context.Context, con *term.Console, live *admin.Live, o Options) error {
+func (r *Restorable) UseEvidence(ctx context.Context, con dialog.Session, live *admin.Live, o Options) error {
 	current, err := live.View.Snapshot(ctx)
 	if err != nil {
 		return err
@@ -100,7 +100,7 @@ func (r *Restorable) IsCurrent() bool { return r.update.Current }
 // gatherEvidence collects what the cluster knows about the time between since and the creation of its present users
 // stream. If present is zero, that time has no end.
 func gatherEvidence(
-	ctx context.Context, con *term.Console, nc *nats.Conn, since, present time.Time, ignored []string,
+	ctx context.Context, con dialog.Session, nc *nats.Conn, since, present time.Time, ignored []string,
 ) (rescue.Evidence, error) {
 	states, marked, err := nodestate.Fetch(ctx, nc, con.WarnAlways)
 	if err != nil {
@@ -131,7 +131,7 @@ func gatherEvidence(
 }
 
 // reportUpdate says how the evidence has changed the records, which are now those of the time at.
-func reportUpdate(con *term.Console, update rescue.Update, at time.Time) {
+func reportUpdate(con dialog.Session, update rescue.Update, at time.Time) {
 	if update.NodeState != "" {
 		con.Infof("Users and permissions come from the nodes' state backup %s, taken at %s.", update.NodeState, at.UTC().Format(time.RFC3339))
 	}
@@ -142,7 +142,7 @@ func reportUpdate(con *term.Console, update rescue.Update, at time.Time) {
 
 // updatedCopy returns the records of the copy at path from which to recreate the named stream. For the streams that
 // give access, it follows the same rules as [Restorable.UseEvidence].
-func updatedCopy(ctx context.Context, con *term.Console, nc *nats.Conn, path, name string, statement Statement) (rescue.Copy, error) {
+func updatedCopy(ctx context.Context, con dialog.Session, nc *nats.Conn, path, name string, statement Statement) (rescue.Copy, error) {
 	if name != stream.Name(stream.Users) && name != stream.Name(stream.Invites) {
 		return OpenCopy(path, name), nil
 	}

@@ -21,8 +21,8 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/localfile"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/atomicfile"
 	"unibus.internal/internal/control/rescue"
 	"unibus.internal/internal/natsd/stream"
@@ -136,7 +136,7 @@ func snapshotSources(s *rescue.Snapshot) []partSource {
 func writeLines(w io.Writer, info snapshotInfo, sources []partSource) ([]PartCount, error) {
 	encoder := json.NewEncoder(w)
 	encoder.SetEscapeHTML(false)
-	if err := encoder.Encode(backupLine{Snapshot: info.formatVersion(), Program: term.Program, At: &info.at}); err != nil {
+	if err := encoder.Encode(backupLine{Snapshot: info.formatVersion(), Program: dialog.Program, At: &info.at}); err != nil {
 		return nil, err
 	}
 

@@ -343,7 +343,7 @@ func (m *model) checkChoice() {
 		}
 	}
 
-	console := &term.Console{Err: term.NewScreen(io.Discard), Getenv: func(string) string { return "" }, Now: func() time.Time { return m.now }}
+	console := &term.Console{Err: term.NewScreen(io.Discard), Env: func(string) string { return "" }, Clock: func() time.Time { return m.now }}
 	catalog := recovery.Catalog{Console: console, Trust: m.trust}
 	defer catalog.Close()
 	if err := catalog.AddDirectory(m.dir); err != nil {

@@ -8,7 +8,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/rescue"
@@ -48,7 +48,7 @@ func (r *Repair) CheckRestart(ctx context.Context, nc, system *nats.Conn) (err e
 // recreates it from the copy. It deletes the stream only after the copy is on disk and the operator has confirmed. It
 // fails if restarting a server may fix the stream instead. dialSys connects to the system account.
 func (r *Repair) SaveAndRecreate(
-	ctx context.Context, con *term.Console, nc *nats.Conn, dialSys func(context.Context) (*nats.Conn, error), path string,
+	ctx context.Context, con dialog.Session, nc *nats.Conn, dialSys func(context.Context) (*nats.Conn, error), path string,
 ) error {
 	if err := r.State.Repairable(r.Stream); err != nil {
 		return err
@@ -95,7 +95,7 @@ func (r *Repair) SaveAndRecreate(
 // nil if the copy has no login tokens. Like a restore, Recreate uses newer records if the cluster has any, and otherwise
 // needs the operator's statement.
 func (r *Repair) Recreate(
-	ctx context.Context, con *term.Console, nc *nats.Conn, path string, revive *rescue.TokenChoice, statement Statement,
+	ctx context.Context, con dialog.Session, nc *nats.Conn, path string, revive *rescue.TokenChoice, statement Statement,
 ) error {
 	started := con.Now()
 	records, err := updatedCopy(ctx, con, nc, path, r.Stream, statement)
@@ -130,7 +130,7 @@ func (r *Repair) Recreate(
 }
 
 // RecreateEmpty recreates a missing stream as an empty one. It is the last resort when no copy of the stream exists.
-func (r *Repair) RecreateEmpty(ctx context.Context, con *term.Console, nc *nats.Conn) error {
+func (r *Repair) RecreateEmpty(ctx context.Context, con dialog.Session, nc *nats.Conn) error {
 	if r.State != rescue.StreamMissing {
 		return bus.E(bus.Conflict, "--empty only recreates a missing stream. Stream %s exists, so it stays as it is",
 			r.Stream).WithHint("unibusctl --direct cluster repair %s --dry-run", r.Stream)
@@ -146,7 +146,7 @@ func (r *Repair) RecreateEmpty(ctx context.Context, con *term.Console, nc *nats.
 
 // recreateFrom creates the stream from records, stores the result in r, and audits the repair. started is when the
 // repair began.
-func (r *Repair) recreateFrom(ctx context.Context, con *term.Console, nc *nats.Conn, records rescue.Copy, started time.Time) error {
+func (r *Repair) recreateFrom(ctx context.Context, con dialog.Session, nc *nats.Conn, records rescue.Copy, started time.Time) error {
 	restored, err := rescue.RecreateStream(ctx, nc, r.Stream, records)
 	if err != nil {
 		return err
@@ -158,7 +158,7 @@ func (r *Repair) recreateFrom(ctx context.Context, con *term.Console, nc *nats.C
 }
 
 // auditAttempt writes an audit entry before a file replaces a stream that gives access, because the file can give any.
-func (r *Repair) auditAttempt(ctx context.Context, con *term.Console, nc *nats.Conn) error {
+func (r *Repair) auditAttempt(ctx context.Context, con dialog.Session, nc *nats.Conn) error {
 	const timeout = 15 * time.Second // covers a leader election
 	if r.Stream != stream.Name(stream.Users) && r.Stream != stream.Name(stream.Invites) {
 		return nil
@@ -176,7 +176,7 @@ func (r *Repair) auditAttempt(ctx context.Context, con *term.Console, nc *nats.C
 
 // writeAuditEntry records the repair in the audit log, because an operator could use a repair to replace a stream's
 // contents.
-func (r *Repair) writeAuditEntry(ctx context.Context, con *term.Console, nc *nats.Conn) {
+func (r *Repair) writeAuditEntry(ctx context.Context, con dialog.Session, nc *nats.Conn) {
 	err := RecordInChain(ctx, nc, "unibusctl-direct", bus.AuditEntry{
 		At: con.Now().UTC().Truncate(time.Millisecond), Kind: bus.AuditOutcome, Action: "cluster.repair", Actor: admin.Direct, Result: "ok",
 		Detail: fmt.Sprintf("%s was %s; made again up to sequence %d", r.Stream, r.State, r.Restored.LastSeq),

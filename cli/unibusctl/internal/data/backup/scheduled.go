@@ -14,8 +14,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/localfile"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/backup/backups"
+	"unibus.internal/internal/wording"
 )
 
 // This file makes a node's scheduled full backups. A timer runs it every minute, and it does whatever is due.
@@ -131,7 +131,7 @@ func (s Scheduler) runStep(state *progress, record *attempt, step func() error) 
 	record.Error = ""
 	isStopped := errors.Is(err, context.Canceled)
 	if err != nil && !isStopped && !errors.As(err, new(*NotBegunError)) {
-		record.Error = fmt.Sprintf("%.*s", maxReportedError, term.OneLine(err.Error()))
+		record.Error = fmt.Sprintf("%.*s", maxReportedError, wording.OneLine(err.Error()))
 	}
 	return cmp.Or(err, s.saveProgress(state))
 }

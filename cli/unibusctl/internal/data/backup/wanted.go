@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -105,7 +104,7 @@ func findMistyped(word string, names []string) string {
 	hasOtherNumber := func(name string) bool {
 		return notDigitPattern.ReplaceAllString(name, "") != notDigitPattern.ReplaceAllString(word, "")
 	}
-	return term.FindSimilar(word, slices.DeleteFunc(names, hasOtherNumber))
+	return wording.FindSimilar(word, slices.DeleteFunc(names, hasOtherNumber))
 }
 
 // describeFailures describes each of the things in w that couldn't be read when the backup was made.

@@ -25,7 +25,8 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
@@ -54,9 +55,9 @@ type Report struct {
 
 // Read parses the import file o.File and checks that it has the numbers of users, rooms and members in o.Expect. It does not
 // contact the cluster.
-func Read(con *term.Console, o Options) (*Documents, error) {
+func Read(con dialog.Console, o Options) (*Documents, error) {
 	if o.Write && o.Expect == nil { // Write is set by --yes
-		return nil, term.Usagef("--yes needs --expect users=N,rooms=N,members=N with the counts from the system you are importing from")
+		return nil, clierr.Usagef("--yes needs --expect users=N,rooms=N,members=N with the counts from the system you are importing from")
 	}
 
 	docs, lineErrors, err := openDocuments(o.File, con.Stdin)
@@ -84,7 +85,7 @@ func Read(con *term.Console, o Options) (*Documents, error) {
 
 // Run plans the import, performs it if o.Write is set, and prints a Report. An interrupted import can be resumed by running it
 // again, because the same file yields the same plan minus the finished changes.
-func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documents, o Options) error {
+func Run(ctx context.Context, con dialog.Console, live *admin.Live, docs *Documents, o Options) error {
 	// Plan the import. The usernames of new users may be reserved, or have been used before.
 	planner := &planner{state: live.View.State(), docs: docs}
 	newUsernames := map[bus.Handle]bus.UserKey{}
@@ -139,7 +140,7 @@ func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documen
 
 // reportLineErrors returns the first invalid line as an error, which is printed even with --quiet, and prints the other
 // invalid lines.
-func reportLineErrors(con *term.Console, name string, lineErrors []lineError) error {
+func reportLineErrors(con dialog.Console, name string, lineErrors []lineError) error {
 	for _, r := range lineErrors[1:] {
 		con.Infof("%s:%d: %s", name, r.line, r.reason)
 	}
@@ -173,7 +174,7 @@ type writeResult struct {
 //
 // If the cluster rejects a change, its item is marked as a conflict, and the import continues. If the outcome of a
 // change is unknown, the import stops.
-func (r *Report) applyChanges(ctx context.Context, con *term.Console, live *admin.Live, timeout time.Duration) error {
+func (r *Report) applyChanges(ctx context.Context, con dialog.Console, live *admin.Live, timeout time.Duration) error {
 	// Sort the items into stages. Stage 0 has the revocations. Stages 1 to 3 have the items to create, in the order of
 	// kinds: users, rooms, members.
 	const (
@@ -250,7 +251,7 @@ func (r *Report) applyChanges(ctx context.Context, con *term.Console, live *admi
 					unconfirmedRevokes = append(unconfirmedRevokes, item.Name)
 				default: // the services in Waiting didn't respond in time
 					return bus.E(bus.Unavailable, "%s: %w: still waiting for %s",
-						result.What, term.ErrNotConfirmed, strings.Join(result.Waiting, ", "))
+						result.What, clierr.ErrNotConfirmed, strings.Join(result.Waiting, ", "))
 				}
 				return nil
 			})
@@ -305,44 +306,49 @@ func (i *Item) apply(ctx context.Context, live *admin.Live, timeout time.Duratio
 }
 
 // print writes the report as JSON, or as a table of items followed by a table of totals.
-func (r *Report) print(con *term.Console) error {
-	if con.JSON {
+func (r *Report) print(con dialog.Console) error {
+	if con.Invoked().JSON {
 		return con.Print(r, nil)
 	}
 
-	items := term.NewTable()
-	totals := term.NewTable()
-	items.AppendHeader(table.Row{"kind", "name", "outcome", "", "source"})
-	for _, item := range r.Items {
-		outcome := string(item.Outcome)
-		if item.Done {
-			outcome = map[Outcome]string{Create: "created", Revoke: "revoked"}[item.Outcome]
-		}
-		items.AppendRow(table.Row{item.Kind, item.Name, outcome, con.CompleteCommands(item.Detail), item.Source})
-	}
-
-	header := table.Row{"kind"}
-	for _, o := range outcomes {
-		header = append(header, string(o))
-	}
-
-	// The last column counts what exists in the cluster but not in the import file.
-	totals.AppendHeader(append(header, "only here"))
-	for _, kind := range kinds {
-		row := table.Row{kind}
-		for _, o := range outcomes {
-			row = append(row, r.Counts[kind][o])
-		}
-		totals.AppendRow(append(row, len(r.NotInSource[kind])))
-	}
-
-	con.PrintText(con.RenderTable(items) + "\n\n" + con.RenderTable(totals) + "\n")
+	items := con.FormatTable(func(t table.Writer) { r.fillItems(con, t) })
+	con.PrintText(items + "\n\n" + con.FormatTable(r.fillTotals) + "\n")
 	for _, kind := range kinds {
 		if names := r.NotInSource[kind]; len(names) > 0 {
 			con.Printf("%s here that are not in %s: %s", kind, r.Source, strings.Join(names, " "))
 		}
 	}
 	return nil
+}
+
+// fillItems adds a row for each imported item to t.
+func (r *Report) fillItems(con dialog.Printer, t table.Writer) {
+	t.AppendHeader(table.Row{"kind", "name", "outcome", "", "source"})
+	for _, item := range r.Items {
+		outcome := string(item.Outcome)
+		if item.Done {
+			outcome = map[Outcome]string{Create: "created", Revoke: "revoked"}[item.Outcome]
+		}
+		t.AppendRow(table.Row{item.Kind, item.Name, outcome, con.CompleteCommands(item.Detail), item.Source})
+	}
+}
+
+// fillTotals adds a row to t for each kind of item, with the count of each outcome.
+func (r *Report) fillTotals(t table.Writer) {
+	header := table.Row{"kind"}
+	for _, o := range outcomes {
+		header = append(header, string(o))
+	}
+
+	// The last column counts what exists in the cluster but not in the import file.
+	t.AppendHeader(append(header, "only here"))
+	for _, kind := range kinds {
+		row := table.Row{kind}
+		for _, o := range outcomes {
+			row = append(row, r.Counts[kind][o])
+		}
+		t.AppendRow(append(row, len(r.NotInSource[kind])))
+	}
 }
 
 // Counts is the number of documents of each kind.

@@ -15,7 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 // Seen holds the digest of each configuration item, as of the last time that an operator's directory was in sync with
@@ -85,7 +85,7 @@ func parseSeen(path, text string) (Seen, error) {
 func (s Seen) Write(inventoryPath string) error {
 	text := []byte(seenHeader)
 	for _, item := range slices.Sorted(maps.Keys(s)) {
-		text = fmt.Appendf(text, "%s %s\n", s[item], term.OneLine(string(item)))
+		text = fmt.Appendf(text, "%s %s\n", s[item], wording.OneLine(string(item)))
 	}
 	return localfile.Replace(SeenPath(inventoryPath), text, 0o644)
 }

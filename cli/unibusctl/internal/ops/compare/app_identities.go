@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/appstream"
 )
 
@@ -50,10 +50,10 @@ func (c appComparer) markCreationTimeMismatches(ctx context.Context, account bus
 // evaluateIdentities returns a warning about one stream whose replicas have different creation times, or the zero value
 // if there is no such stream. It prefers one that other streams source from (Endangered), because a restart could make
 // them copy its messages again.
-func evaluateIdentities(apps []AppComparison) (verdict term.CheckResult) {
+func evaluateIdentities(apps []AppComparison) (verdict diag.CheckResult) {
 	for _, c := range apps {
 		if s := c.SplitIdentity; s != nil && (verdict.Line == "" || len(s.Endangered) > 0) {
-			verdict = term.CheckResult{Code: int(term.Warning), Line: "WARNING: " + DescribeSplitIdentity(*s)}
+			verdict = diag.CheckResult{Code: int(diag.Warning), Line: "WARNING: " + DescribeSplitIdentity(*s)}
 		}
 	}
 	return verdict

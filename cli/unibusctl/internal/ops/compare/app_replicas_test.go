@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/internal/natsd/jsapi"
 	"unibus.internal/internal/natsd/replica"
 )
@@ -52,9 +52,9 @@ func TestWhyNotRead(t *testing.T) {
 // The result line of the deep check speaks of all data only if all data were compared. Damage, a missing leader and
 // messages that lag change the exit code.
 func TestWithAppReplicas(t *testing.T) {
-	ok := term.CheckResult{Line: "OK: all nodes have the same data in 8 streams"}
-	lags := term.CheckResult{Code: 1, Line: "WARNING: of a room"}
-	broken := term.CheckResult{Code: 2, Line: "CRITICAL: of a room"}
+	ok := diag.CheckResult{Line: "OK: all nodes have the same data in 8 streams"}
+	lags := diag.CheckResult{Code: 1, Line: "WARNING: of a room"}
+	broken := diag.CheckResult{Code: 2, Line: "CRITICAL: of a room"}
 	whole := AppComparison{Stream: "shop/A", Replicas: 3, Compared: ByMessages}
 	counted := AppComparison{Stream: "shop/JOBS", Replicas: 3, Compared: ByCounts, Why: "a work queue", Nodes: allNodes}
 	dead := AppComparison{Stream: "shop/DEAD", Replicas: 3, Compared: NotCompared, Why: "no leader", Leaderless: true}
@@ -69,7 +69,7 @@ func TestWithAppReplicas(t *testing.T) {
 	unequalCounts.Compared = ByCounts
 	single := AppComparison{Stream: "ci/ONE", Replicas: 1, Compared: NotCompared, Why: "it has one replica"}
 	for _, c := range []struct {
-		rooms term.CheckResult
+		rooms diag.CheckResult
 		apps  []AppComparison
 		code  int
 		line  string

@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -17,7 +17,7 @@ import (
 //
 // A stream whose kind doesn't allow a full comparison doesn't change the exit code, but the status line lists it
 // instead of saying that all data is the same. For streams that should have been read but weren't, see WithUnread.
-func WithAppReplicas(verdict term.CheckResult, streams int, apps []AppComparison) term.CheckResult {
+func WithAppReplicas(verdict diag.CheckResult, streams int, apps []AppComparison) diag.CheckResult {
 	worstApp := evaluateIdentities(apps) // warns if a stream's replicas have different creation times
 	for _, c := range apps {
 		if v := c.evaluate(); v.Code > worstApp.Code {
@@ -28,11 +28,11 @@ func WithAppReplicas(verdict term.CheckResult, streams int, apps []AppComparison
 	// A critical result comes first. Otherwise, a problem in unibus's own streams comes before one in an application
 	// stream.
 	switch {
-	case worstApp.Code == int(term.Critical) && verdict.Code != int(term.Critical):
+	case worstApp.Code == int(diag.Critical) && verdict.Code != int(diag.Critical):
 		return worstApp
-	case verdict.Code != int(term.OK):
+	case verdict.Code != int(diag.OK):
 		return verdict
-	case worstApp.Code != int(term.OK):
+	case worstApp.Code != int(diag.OK):
 		return worstApp
 	}
 
@@ -40,10 +40,10 @@ func WithAppReplicas(verdict term.CheckResult, streams int, apps []AppComparison
 	unverifiedText := DescribeUnverified(apps)
 	streams += len(apps) - len(Unverified(apps))
 	if unverifiedText == "" {
-		return term.CheckResult{Code: int(term.OK), Line: fmt.Sprintf(allSameLine, streams)}
+		return diag.CheckResult{Code: int(diag.OK), Line: fmt.Sprintf(allSameLine, streams)}
 	}
-	return term.CheckResult{
-		Code: int(term.OK),
+	return diag.CheckResult{
+		Code: int(diag.OK),
 		Line: fmt.Sprintf("OK: the nodes have the same data in %d streams; %s", streams, unverifiedText),
 	}
 }
@@ -95,9 +95,9 @@ func (c AppComparison) lags() bool {
 
 // evaluate returns the exit code and status line for one stream, including what the operator should do next. It returns
 // the zero value if nothing is known to be wrong.
-func (c AppComparison) evaluate() term.CheckResult {
-	critical := func(line string) term.CheckResult {
-		return term.CheckResult{Code: int(term.Critical), Line: "CRITICAL: " + line}
+func (c AppComparison) evaluate() diag.CheckResult {
+	critical := func(line string) diag.CheckResult {
+		return diag.CheckResult{Code: int(diag.Critical), Line: "CRITICAL: " + line}
 	}
 
 	if c.Lost != "" { // Lost describes the messages that the only replica has lost
@@ -108,13 +108,13 @@ func (c AppComparison) evaluate() term.CheckResult {
 	if c.Leaderless {
 		account, _, _ := strings.Cut(c.Stream, "/")
 		next := bus.Command("unibusctl account show %s", account)
-		return term.CheckResult{Code: int(term.Warning), Line: fmt.Sprintf("WARNING: %s has no leader; next: %s", c.Stream, next)}
+		return diag.CheckResult{Code: int(diag.Warning), Line: fmt.Sprintf("WARNING: %s has no leader; next: %s", c.Stream, next)}
 	}
 	if len(damage) == 0 && c.lags() {
 		return evaluateLag(c.Differences)
 	}
 	if len(damage) == 0 {
-		return term.CheckResult{}
+		return diag.CheckResult{}
 	}
 
 	// The replicas differ. A resync is suggested only if all differences point to the same node, either as the one that
@@ -135,5 +135,5 @@ func (c AppComparison) evaluate() term.CheckResult {
 			first.Holder, c.Stream, "unibusctl help account-streams", discardCommand))
 	}
 
-	return term.NewCheckResult(term.Critical, fmt.Sprintf("CRITICAL: do not replace any replica of %s, because it may have the last copy; make a backup now: %s", c.Stream, first.Found))
+	return diag.NewCheckResult(diag.Critical, fmt.Sprintf("CRITICAL: do not replace any replica of %s, because it may have the last copy; make a backup now: %s", c.Stream, first.Found))
 }

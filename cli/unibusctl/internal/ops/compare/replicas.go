@@ -13,8 +13,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/control/rescue"
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
@@ -212,7 +212,7 @@ const allSameLine = "OK: all nodes have the same data in %d streams"
 // EvaluateReplicas turns the results and the error from Replicas into a Nagios exit code and status line, which reports
 // the most serious finding. A node that merely timed out isn't treated as corrupt: WithUnread reports the streams that
 // weren't read.
-func EvaluateReplicas(comparisons []replica.Comparison, err error) term.CheckResult {
+func EvaluateReplicas(comparisons []replica.Comparison, err error) diag.CheckResult {
 	// Sort the findings into three kinds. Damage means that replicas really differ. A loss is messages that no replica
 	// has. A lag is a difference that may just be a slow replica.
 	damageByNode := map[string]int{}
@@ -240,40 +240,40 @@ func EvaluateReplicas(comparisons []replica.Comparison, err error) term.CheckRes
 	switch {
 	case unattributedDamage != "":
 		// We can't tell which replica is right.
-		return term.NewCheckResult(term.Critical, fmt.Sprintf("CRITICAL: do not empty any node, because it may have the last copy; make a backup now: %s", unattributedDamage))
+		return diag.NewCheckResult(diag.Critical, fmt.Sprintf("CRITICAL: do not empty any node, because it may have the last copy; make a backup now: %s", unattributedDamage))
 	case len(damageByNode) > 1: // resyncing one node could copy the other's losses
-		return term.CheckResult{
-			Code: int(term.Critical),
+		return diag.CheckResult{
+			Code: int(diag.Critical),
 			Line: fmt.Sprintf("CRITICAL: %s are damaged; make a backup now, which reads damaged data from another node",
 				strings.Join(slices.Sorted(maps.Keys(damageByNode)), " and ")),
 		}
 	case len(damageByNode) == 1:
 		// bus.Command quotes the node's name, because the line ends in a command to paste.
-		return term.CheckResult{
-			Code: int(term.Critical),
+		return diag.CheckResult{
+			Code: int(diag.Critical),
 			Line: bus.Command("CRITICAL: %s is damaged; fix: unibusctl cluster refill %[1]s", firstNode(damageByNode)),
 		}
 	case len(losses) > 0: // messages are lost on all nodes; show the first three losses
-		return term.CheckResult{Code: int(term.Critical), Line: "CRITICAL: " + strings.Join(losses[:min(len(losses), 3)],
+		return diag.CheckResult{Code: int(diag.Critical), Line: "CRITICAL: " + strings.Join(losses[:min(len(losses), 3)],
 			"; ") + "; keep the backups from before: only they have these messages"}
 	case bus.CodeOf(err) == bus.NotFound: // a whole stream no longer exists
 		line := "CRITICAL: " + err.Error()
 		if e := new(bus.Error); errors.As(err, &e) && e.Hint != "" {
 			line += "; next: " + e.Hint
 		}
-		return term.CheckResult{Code: int(term.Critical), Line: line}
+		return diag.CheckResult{Code: int(diag.Critical), Line: line}
 	case err != nil:
-		return term.CheckResult{Code: int(term.Unknown), Line: "UNKNOWN: " + err.Error()}
+		return diag.CheckResult{Code: int(diag.Unknown), Line: "UNKNOWN: " + err.Error()}
 	case len(lags) > 0:
 		return evaluateLag(lags)
 	}
-	return term.CheckResult{Code: int(term.OK), Line: fmt.Sprintf(allSameLine, len(comparisons))}
+	return diag.CheckResult{Code: int(diag.OK), Line: fmt.Sprintf(allSameLine, len(comparisons))}
 }
 
 // evaluateLag returns a warning about one of the given differences, which may be lag rather than corruption.
-func evaluateLag(lags []replica.Difference) term.CheckResult {
+func evaluateLag(lags []replica.Difference) diag.CheckResult {
 	// Prefer a difference that identifies its node: an empty Node sorts lowest.
 	example := slices.MaxFunc(lags, func(a, b replica.Difference) int { return cmp.Compare(a.Node, b.Node) })
-	return term.NewCheckResult(term.Warning, fmt.Sprintf("WARNING: %s lags behind in %s, which need not mean damage; check again: unibusctl cluster check --deep",
+	return diag.NewCheckResult(diag.Warning, fmt.Sprintf("WARNING: %s lags behind in %s, which need not mean damage; check again: unibusctl cluster check --deep",
 		cmp.Or(example.Node, "a replica"), example.Stream))
 }

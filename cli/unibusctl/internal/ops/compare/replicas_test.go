@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/internal/natsd/replica"
 )
 
@@ -16,7 +16,7 @@ func TestEvaluateReplicas(t *testing.T) {
 	damaged := []replica.Comparison{{Stream: "ROOM_a", Differences: []replica.Difference{{Node: "n3"}}}, {}}
 	lost := bus.E(bus.NotFound, "stream ROOM_b does not exist")
 	unread := bus.E(bus.Unavailable, "stream ROOM_b cannot be read")
-	for want, c := range map[term.CheckResult]struct {
+	for want, c := range map[diag.CheckResult]struct {
 		compared []replica.Comparison
 		err      error
 	}{

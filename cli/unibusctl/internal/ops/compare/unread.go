@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/replica"
 )
 
@@ -63,8 +63,8 @@ func describeMissing(nodes []string) string {
 // WithUnread returns an UNKNOWN result that lists the streams whose replicas couldn't all be read for a comparison. It
 // returns verdict unchanged if there are no such streams, or if verdict is already critical. timeout is the value of
 // --timeout if that cut the comparison short, and "" otherwise.
-func WithUnread(verdict term.CheckResult, unread []Unread, timeout string) term.CheckResult {
-	if len(unread) == 0 || verdict.Code == int(term.Critical) {
+func WithUnread(verdict diag.CheckResult, unread []Unread, timeout string) diag.CheckResult {
+	if len(unread) == 0 || verdict.Code == int(diag.Critical) {
 		return verdict
 	}
 
@@ -80,8 +80,8 @@ func WithUnread(verdict term.CheckResult, unread []Unread, timeout string) term.
 		why = "--timeout " + timeout + " has passed"
 		next = "repeat the check without --timeout"
 	}
-	return term.CheckResult{
-		Code: int(term.Unknown),
+	return diag.CheckResult{
+		Code: int(diag.Unknown),
 		Line: fmt.Sprintf("UNKNOWN: not read: %s; %s; next: %s", nodes.NameFirst(names, len(names)), why, next),
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/internal/natsd/replica"
 )
 
@@ -33,10 +33,10 @@ func TestUnreadStreamIsUnknown(t *testing.T) {
 		c.compared.Stream = "shop/A"
 		c.compared.Why = "a reason"
 		unread := UnreadAppStreams([]AppComparison{c.compared})
-		for _, before := range []term.CheckResult{{Code: 0, Line: "OK"}, {Code: 1, Line: "WARNING"}, {Code: 2, Line: "CRITICAL"}} {
+		for _, before := range []diag.CheckResult{{Code: 0, Line: "OK"}, {Code: 1, Line: "WARNING"}, {Code: 2, Line: "CRITICAL"}} {
 			want := before
 			if c.isUnread && before.Code != 2 {
-				want = term.CheckResult{Code: 3, Line: "UNKNOWN: not read: shop/A; a reason; next: unibusctl status, and then repeat the check"}
+				want = diag.CheckResult{Code: 3, Line: "UNKNOWN: not read: shop/A; a reason; next: unibusctl status, and then repeat the check"}
 			}
 			if got := WithUnread(before, unread, ""); got != want {
 				t.Errorf("%s: %+v, want %+v", name, got, want)
@@ -62,7 +62,7 @@ func TestUnreadStreams(t *testing.T) {
 		}
 	}
 	const want = "UNKNOWN: not read: *; --timeout 1s has passed; next: repeat the check without --timeout"
-	if got := WithUnread(term.CheckResult{}, UnreadStreams(nil, failure), "1s"); got.Line != want {
+	if got := WithUnread(diag.CheckResult{}, UnreadStreams(nil, failure), "1s"); got.Line != want {
 		t.Errorf("%+v", got)
 	}
 }

@@ -5,18 +5,18 @@ import (
 	"maps"
 	"slices"
 
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // PlanCertificates returns the plan from makePlan, which copies the certificates in dir to the nodes, with checks and
 // bookkeeping added. It first rejects a directory with outdated CAs or node addresses, and a wrong local clock. The
 // returned plan also adds the certificate changes to the nodes' record of applied changes, even if it fails halfway.
 func PlanCertificates(
-	ctx context.Context, c *term.Console, o Options, dir pki.Dir, makePlan func(context.Context) (operation.Plan, error),
+	ctx context.Context, c dialog.Console, o Options, dir pki.Dir, makePlan func(context.Context) (operation.Plan, error),
 ) (operation.Plan, error) {
 	d, err := newDeployment(c, o)
 	if err == nil {

@@ -5,9 +5,9 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -20,7 +20,7 @@ func NeedsConversion(level stream.Level) bool {
 
 // ConversionError prints the steps that convert a cluster's data, and returns the error that goes with them. outcome
 // says what has become of the cluster.
-func ConversionError(c *term.Console, outcome string, steps ...string) error {
+func ConversionError(c dialog.Console, outcome string, steps ...string) error {
 	c.Infof("To convert the cluster's data, during which no client can connect:")
 	for i, step := range steps {
 		c.Infof("%d. %s", i+1, step)
@@ -33,7 +33,7 @@ func ConversionError(c *term.Console, outcome string, steps ...string) error {
 
 // refuseOldData returns the error for a command that would have installed or started this release on a running cluster
 // with unconverted data.
-func refuseOldData(c *term.Console) error {
+func refuseOldData(c dialog.Console) error {
 	return ConversionError(c, "No node was stopped or changed",
 		"Copy the data, which is your only way back. First, as root on every node: systemctl stop unibus.target unibus-nats",
 		"Then, on every node: (umask 077; tar -cf ~/unibus-data.tar --exclude=unibus-backup /etc/unibus /var/lib/unibus*)",
@@ -71,7 +71,7 @@ func (d *deployment) checkConverted(ctx context.Context) error {
 
 // CheckConverted returns an error, after printing the steps that help, if the data on the hosts must be converted before
 // this release can run.
-func CheckConverted(ctx context.Context, c *term.Console, hosts []*remote.Host) error {
+func CheckConverted(ctx context.Context, c dialog.Console, hosts []*remote.Host) error {
 	if NeedsConversion(StoredLevel(ctx, hosts)) {
 		return refuseOldData(c)
 	}

@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
@@ -17,7 +19,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/internal/wording"
@@ -44,7 +45,7 @@ type Options struct {
 
 // deployment is one run of a command over the selected nodes.
 type deployment struct {
-	*term.Console
+	dialog.Console
 	inventory *inventory.Inventory
 	selected  []*host
 	allHosts  []*remote.Host // includes nodes that are not selected
@@ -105,7 +106,7 @@ func (o Options) ReadFiles() (inv *inventory.Inventory, texts applied.Files, err
 }
 
 // newDeployment reads the inventory and selects the nodes named in o.Only, or all of them. It doesn't contact any node.
-func newDeployment(c *term.Console, o Options) (*deployment, error) {
+func newDeployment(c dialog.Console, o Options) (*deployment, error) {
 	inv, texts, err := o.ReadFiles()
 	if err != nil {
 		return nil, err
@@ -134,19 +135,19 @@ func newDeployment(c *term.Console, o Options) (*deployment, error) {
 }
 
 // Plan shows the files that differ on each node, as a diff. It changes nothing.
-func Plan(ctx context.Context, c *term.Console, o Options, sources Sources) error {
+func Plan(ctx context.Context, c dialog.Console, o Options, sources Sources) error {
 	return stage(ctx, c, o, sources, false /* apply */)
 }
 
 // Stage installs the files that differ on each node, and keeps a backup of the files that it replaces. It probes all
 // nodes and uploads everything before it replaces the first file. Without --yes it does the same as Plan.
-func Stage(ctx context.Context, c *term.Console, o Options, sources Sources) error {
-	return stage(ctx, c, o, sources, c.Yes)
+func Stage(ctx context.Context, c dialog.Console, o Options, sources Sources) error {
+	return stage(ctx, c, o, sources, c.Invoked().Yes)
 }
 
 // stage compares the nodes with the operator's files and prints the result. If apply is set, it also installs the files
 // that differ.
-func stage(ctx context.Context, c *term.Console, o Options, sources Sources, apply bool) error {
+func stage(ctx context.Context, c dialog.Console, o Options, sources Sources, apply bool) error {
 	d, err := newDeployment(c, o)
 	if err != nil {
 		return err
@@ -299,11 +300,11 @@ func (d *deployment) checkFiles(ctx context.Context, h *host, inv *inventory.Inv
 	verdict := lint.Review(ctx, change)
 	for _, finding := range verdict.Others {
 		switch finding.Severity {
-		case term.Unknown: // a check couldn't be run, which isn't fatal, because the node checks again before a restart
+		case diag.Unknown: // a check couldn't be run, which isn't fatal, because the node checks again before a restart
 			if !sources.KeepsPrograms { // if the node keeps its binaries, its own nats-server tests the files beforehand
 				d.Infof("WARNING: the configuration of node %s could not be fully checked: %s", h.Name, finding.Problem)
 			}
-		case term.Critical:
+		case diag.Critical:
 			return bus.E(bus.Invalid, "the configuration of node %s would not work: %s", h.Name, finding).
 				WithHint("correct it, then: unibusctl config render ... --node %s and config check", h.Name)
 		}
@@ -318,7 +319,7 @@ func (d *deployment) preflight() error {
 	nodeByMachineID := map[string]string{}
 	for _, h := range d.reachableNodes() {
 		if d.arch != "" {
-			if err := checkArch(h.Name, h.probe.Arch, d.arch, d.Version); err != nil {
+			if err := checkArch(h.Name, h.probe.Arch, d.arch, d.Invoked().Version); err != nil {
 				return err
 			}
 		}

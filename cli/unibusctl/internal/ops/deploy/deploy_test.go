@@ -163,7 +163,7 @@ func assertFileContents(t *testing.T, dir string, want ...string) {
 	}
 }
 
-func quietConsole() *term.Console { return &term.Console{Now: time.Now, Quiet: true, Yes: true} }
+func quietConsole() *term.Console { return &term.Console{Clock: time.Now, Quiet: true, Yes: true} }
 
 // If no file differs any more after an interrupted stage, a repeated stage
 // finishes it.

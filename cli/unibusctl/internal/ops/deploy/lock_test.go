@@ -17,7 +17,7 @@ func TestLock(t *testing.T) {
 	o, dir := setupThreeNodes(t)
 	c := quietConsole()
 	now := time.Now()
-	c.Now = func() time.Time { // nobody waits long
+	c.Clock = func() time.Time { // nobody waits long
 		now = now.Add(time.Hour)
 		return now
 	}

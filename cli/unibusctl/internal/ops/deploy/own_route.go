@@ -5,11 +5,11 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -85,10 +85,10 @@ func (d *deployment) waitForData(ctx context.Context) (stream.Level, error) {
 // UpdateRoutes renders the files of the selected nodes for the cluster's current state, installs them, and reloads the
 // servers that run. It skips nodes that don't respond. It changes nothing if that would also apply one of the
 // operator's edits.
-func UpdateRoutes(ctx context.Context, c *term.Console, o Options, sources Sources) error {
-	silent := *c
-	silent.Quiet = !c.Verbose
-	d, err := newDeployment(&silent, o)
+func UpdateRoutes(ctx context.Context, c dialog.Console, o Options, sources Sources) error {
+	silent := c.Clone()
+	silent.Invoked().Quiet = !c.Invoked().Verbose
+	d, err := newDeployment(silent, o)
 	if err != nil {
 		return err
 	}

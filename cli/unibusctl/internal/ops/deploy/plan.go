@@ -158,7 +158,7 @@ func (d *deployment) printPlan(ctx context.Context, isInstalled bool, nextComman
 		// The bool says whether anything can be running there. probe.Name is empty on a host that never got any files.
 		reports = append(reports, h.newReport(changes, h.probe.Name != ""))
 	}
-	if d.JSON {
+	if d.Invoked().JSON {
 		return d.Print(map[string]any{"done": isInstalled, "nodes": reports}, nil)
 	}
 

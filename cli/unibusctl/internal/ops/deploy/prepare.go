@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
@@ -22,7 +23,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -70,7 +70,7 @@ type NodeState struct {
 
 // Prepare compares the nodes with the operator's files, without changing any node. Unlike Stage, it tolerates nodes
 // that don't respond. The caller must call Close on the result.
-func Prepare(ctx context.Context, c *term.Console, o Options, sources Sources) (*Staging, error) {
+func Prepare(ctx context.Context, c dialog.Console, o Options, sources Sources) (*Staging, error) {
 	d, err := newDeployment(c, o)
 	if err != nil {
 		return nil, err
@@ -160,7 +160,7 @@ func (d *deployment) prepare(ctx context.Context, sources Sources) (err error) {
 
 	if !sources.KeepsPrograms { // otherwise the nodes keep the binaries that they have
 		if d.programs, d.arch, err = sources.commonFiles(); err != nil {
-			return withArchiveHint(err, d.Version, d.askArch(ctx))
+			return withArchiveHint(err, d.Invoked().Version, d.askArch(ctx))
 		}
 		d.serverVersion = readServerVersion(ctx, d.programs, d.workDir)
 	}

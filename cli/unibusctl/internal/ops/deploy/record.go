@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -18,7 +19,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -119,7 +119,7 @@ func (d *deployment) adoptCertificates(dir pki.Dir) error {
 func (d *deployment) newRevision(changes []applied.Change) applied.Revision {
 	return applied.Revision{
 		At: d.Now(), By: cmp.Or(d.options.Operator, remote.Operator()), Changes: changes, Activates: d.isApply,
-		Command: strings.TrimPrefix(d.Command, term.Program+" "),
+		Command: strings.TrimPrefix(d.Invoked().Command, dialog.Program+" "),
 	}
 }
 
@@ -182,7 +182,7 @@ func (d *deployment) amendRecord(ctx context.Context, lock remote.Lock, items ap
 
 // FetchRecord returns the newest record of applied changes on the nodes of an inventory, or nil if they have none. At
 // least one node must respond.
-func FetchRecord(ctx context.Context, c *term.Console, o Options) (*applied.Record, error) {
+func FetchRecord(ctx context.Context, c dialog.Console, o Options) (*applied.Record, error) {
 	d, err := newDeployment(c, o)
 	if err != nil {
 		return nil, err
@@ -193,7 +193,7 @@ func FetchRecord(ctx context.Context, c *term.Console, o Options) (*applied.Reco
 // FetchRecordFrom returns the newest record of applied changes on the given hosts, or nil if they have none. Because
 // hosts may be out of date, it also asks any other nodes that the record lists. It warns about nodes that can't be
 // asked, and fails if that is true of all hosts.
-func FetchRecordFrom(ctx context.Context, c *term.Console, hosts []*remote.Host, access remote.Access) (*applied.Record, error) {
+func FetchRecordFrom(ctx context.Context, c dialog.Console, hosts []*remote.Host, access remote.Access) (*applied.Record, error) {
 	newest, failures := askForRecords(ctx, hosts)
 	if len(failures) == len(hosts) {
 		return nil, failures[0]

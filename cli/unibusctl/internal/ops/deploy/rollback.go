@@ -10,11 +10,12 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -24,9 +25,9 @@ var backupIDPattern = regexp.MustCompile(`^[0-9TZ.]{1,32}$`)
 // empty. Without --yes it only lists the files. It returns a bus.Conflict error if o.Only is empty and the nodes'
 // latest backups differ. Unless uninstall is set, it also returns that error rather than remove the configuration of a
 // running node.
-func Rollback(ctx context.Context, c *term.Console, o Options, backupID string, uninstall bool) error {
+func Rollback(ctx context.Context, c dialog.Console, o Options, backupID string, uninstall bool) error {
 	if backupID != "" && !backupIDPattern.MatchString(backupID) {
-		return term.Usagef("invalid backup ID %s", wording.Quote(backupID))
+		return clierr.Usagef("invalid backup ID %s", wording.Quote(backupID))
 	}
 
 	d, err := newDeployment(c, o)
@@ -35,7 +36,7 @@ func Rollback(ctx context.Context, c *term.Console, o Options, backupID string, 
 	}
 
 	r := &rollback{deployment: d, targetBackup: backupID, uninstall: uninstall}
-	if err := d.runOperation(ctx, "cluster.rollback", c.Yes, r.plan); err != nil {
+	if err := d.runOperation(ctx, "cluster.rollback", c.Invoked().Yes, r.plan); err != nil {
 		return err
 	}
 	return r.print()
@@ -110,7 +111,7 @@ func (r *rollback) plan(ctx context.Context) (operation.Plan, error) {
 		Changes: r.auditedTexts(change),
 		Act:     func(ctx context.Context, lock remote.Lock) error { return r.restore(ctx, lock, change) },
 	}
-	if r.Yes { // --yes; a dry run prints the objection instead of failing
+	if r.Invoked().Yes { // --yes; a dry run prints the objection instead of failing
 		plan.Refusal = r.unsafeErr
 	}
 	return plan, nil
@@ -132,10 +133,10 @@ func (r *rollback) restore(ctx context.Context, lock remote.Lock, change applied
 
 // print shows the files that the rollback affects: as JSON, or as text in a dry run.
 func (r *rollback) print() error {
-	if r.JSON { // with --yes, the rollback has been carried out
-		return r.Print(map[string]any{"done": r.Yes, "nodes": r.reports}, nil)
+	if r.Invoked().JSON { // with --yes, the rollback has been carried out
+		return r.Print(map[string]any{"done": r.Invoked().Yes, "nodes": r.reports}, nil)
 	}
-	if r.Yes {
+	if r.Invoked().Yes {
 		return nil // restore has already reported each node
 	}
 
@@ -247,7 +248,7 @@ func withResumeHint(err error, remaining []*host, o Options, uninstall bool) err
 		commands = append(commands, bus.Command("unibusctl deploy rollback %s", options))
 	}
 
-	return &term.OutcomeError{Err: bus.E(bus.CodeOf(err),
+	return &clierr.OutcomeError{Err: bus.E(bus.CodeOf(err),
 		"the rollback stopped at %s, and the remaining nodes were not changed: %w", remaining[0].Name, err).
 		WithHint("repair %s, then: %s", remaining[0].Name, bus.ShellLiteral(strings.Join(commands, " && ")))}
 }

@@ -12,12 +12,12 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -100,12 +100,12 @@ func (s *ServerConf) editsIn(files map[string][]byte) (names []string) {
 }
 
 // Check returns an error if the server must not load the files on its disk, and prints any warnings about them.
-func (s *ServerConf) Check(ctx context.Context, c *term.Console, inv *inventory.Inventory) error {
+func (s *ServerConf) Check(ctx context.Context, c dialog.Console, inv *inventory.Inventory) error {
 	return s.checkWith(ctx, c, inv, nil)
 }
 
 // checkWith is like Check, for the configuration that results from installing newFiles.
-func (s *ServerConf) checkWith(ctx context.Context, c *term.Console, inv *inventory.Inventory, newFiles []remote.File) error {
+func (s *ServerConf) checkWith(ctx context.Context, c dialog.Console, inv *inventory.Inventory, newFiles []remote.File) error {
 	next := maps.Clone(s.onDisk)
 	for _, f := range newFiles {
 		if _, exists := next[f.Name]; !exists || !f.CreateOnly {
@@ -168,7 +168,7 @@ func writeServerFiles(byName map[string][]byte, dir string) error {
 }
 
 // reportVerdict returns an error if the verdict rejects a node's configuration. Otherwise, it prints the warnings.
-func reportVerdict(c *term.Console, node string, v lint.Verdict) error {
+func reportVerdict(c dialog.Console, node string, v lint.Verdict) error {
 	if v.Rejection != nil {
 		return bus.E(bus.Invalid, "the configuration of node %s would not work: %w", node, v.Rejection).
 			WithHint("%s", bus.ShellLiteral(v.Rejection.Hint))

@@ -4,9 +4,9 @@ import (
 	"context"
 	"path"
 
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // Divergence lists how the nodes that Stage installs would differ from a node that it leaves alone.
@@ -17,7 +17,7 @@ type Divergence struct {
 
 // CheckStageBeside returns an error if Stage would fail for the selected nodes, or would leave out an account that has
 // streams on peer, a node that isn't selected. It changes no node.
-func CheckStageBeside(ctx context.Context, c *term.Console, o Options, sources Sources, peer *remote.Host) (Divergence, error) {
+func CheckStageBeside(ctx context.Context, c dialog.Console, o Options, sources Sources, peer *remote.Host) (Divergence, error) {
 	var divergence Divergence
 	d, err := newDeployment(c, o)
 	if err != nil {

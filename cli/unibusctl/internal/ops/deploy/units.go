@@ -12,16 +12,17 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/wording"
 )
 
 // Start starts the unibus systemd units on the selected nodes, enables them at boot, and prints their state. Without
 // --yes it is a dry run. It doesn't start two empty nodes that could outvote the third. Once a new cluster has formed,
 // it updates the nodes' routes, for which it needs the keys in sources.
-func Start(ctx context.Context, c *term.Console, o Options, sources Sources) error {
+func Start(ctx context.Context, c dialog.Console, o Options, sources Sources) error {
 	d, err := newDeployment(c, o)
 	if err != nil {
 		return err
@@ -36,11 +37,11 @@ func Start(ctx context.Context, c *term.Console, o Options, sources Sources) err
 	}
 
 	// The action name is empty, because a cluster that hasn't started has no audit log.
-	if err := d.runOperation(ctx, "", c.Yes, plan); err != nil {
+	if err := d.runOperation(ctx, "", c.Invoked().Yes, plan); err != nil {
 		return err
 	}
 
-	if !c.Yes {
+	if !c.Invoked().Yes {
 		for _, h := range d.selected {
 			c.Infof("%s: would start unibus.target, and enable it for every boot", h.Name)
 		}
@@ -108,7 +109,7 @@ func (d *deployment) waitUntilServing(ctx context.Context) bool {
 }
 
 // Status shows each unit of each node. It returns an error unless all units run.
-func Status(ctx context.Context, c *term.Console, o Options) error {
+func Status(ctx context.Context, c dialog.Console, o Options) error {
 	d, err := newDeployment(c, o)
 	if err != nil {
 		return err
@@ -132,7 +133,7 @@ func (d *deployment) reportUnits(ctx context.Context) error {
 	for _, h := range d.selected {
 		response, err := h.Run(ctx, "report")
 		if err != nil {
-			units = append(units, unitReport{h.Name, remote.Unit{Name: "-", State: "unreachable", Status: term.OneLine(err.Error())}})
+			units = append(units, unitReport{h.Name, remote.Unit{Name: "-", State: "unreachable", Status: wording.OneLine(err.Error())}})
 			unreachable = append(unreachable, h.Name)
 			firstFailure = cmp.Or(firstFailure, err)
 			continue

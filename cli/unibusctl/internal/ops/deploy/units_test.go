@@ -70,7 +70,7 @@ func TestStartRejectsTwoEmptyNodesBesideASurvivor(t *testing.T) {
 
 			// A dry run makes the same check, and needs no installed units.
 			console := quietConsole()
-			console.Yes = false
+			console.Invoked().Yes = false
 			var stderr strings.Builder
 			console.Err = term.NewScreen(&stderr)
 			err := Start(t.Context(), console, o, Sources{})

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/health/condition"
 	"unibus.internal/internal/health/healthz"
 	"unibus.internal/internal/natsd/stream"
@@ -86,9 +86,9 @@ const clockHint = "chronyc tracking, on the node"
 func (c *checker) checkClock(ctx context.Context, n *targetNode, health nodes.Health, offset *offsetRange) {
 	switch {
 	case offset == nil:
-		c.addCheck(term.Unknown, n.name, "clock", clockHint, "the API sends no date")
+		c.addCheck(diag.Unknown, n.name, "clock", clockHint, "the API sends no date")
 	case hasWrongClock(health):
-		c.addCheck(term.Critical, n.name, "clock", clockHint, "the node and the others disagree: %s", health.Error)
+		c.addCheck(diag.Critical, n.name, "clock", clockHint, "the node and the others disagree: %s", health.Error)
 	default:
 		c.addClockOffset(n.name, offset.narrow(ctx, func() *offsetRange {
 			_, next, _ := c.fetchHealth(ctx, n) // on error, next is nil
@@ -104,13 +104,13 @@ func (c *checker) addClockOffset(node string, offset offsetRange) {
 	const offFormat = "off by %s or more from this machine's"
 	switch minOffset := offset.minOffset(); {
 	case minOffset.Abs() >= criticalClockOffset:
-		c.addCheck(term.Critical, node, "clock", clockHint, offFormat, minOffset.Round(100*time.Millisecond))
+		c.addCheck(diag.Critical, node, "clock", clockHint, offFormat, minOffset.Round(100*time.Millisecond))
 	case minOffset.Abs() >= warningClockOffset:
-		c.addCheck(term.Warning, node, "clock", clockHint, offFormat, minOffset.Round(100*time.Millisecond))
+		c.addCheck(diag.Warning, node, "clock", clockHint, offFormat, minOffset.Round(100*time.Millisecond))
 	case offset.isUndecided():
 		c.addSkipped("the clock of " + node + ": it may be just over 2 s from this machine's, or its answers are too slow to tell")
 	default:
-		c.addCheck(term.OK, node, "clock", "", "at most about %.0f s from this machine's", math.Ceil(offset.maxDistance().Seconds()))
+		c.addCheck(diag.OK, node, "clock", "", "at most about %.0f s from this machine's", math.Ceil(offset.maxDistance().Seconds()))
 	}
 }
 

@@ -16,14 +16,15 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/natsinfo"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/health/probe"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/wording"
 )
 
 const (
@@ -36,7 +37,7 @@ const (
 // Check is the result of one health check. Guarantee describes what an OK status proves; any other status means that the
 // guarantee is broken or unconfirmed.
 type Check struct {
-	Status    term.Severity `json:"status"`
+	Status    diag.Severity `json:"status"`
 	Node      string        `json:"node" doc:"The node that was checked, or the word cluster."`
 	Name      string        `json:"check"`
 	Detail    string        `json:"found"`
@@ -124,8 +125,8 @@ type Report struct {
 }
 
 // Worst returns the worst severity of all checks.
-func (r Report) Worst() term.Severity {
-	worst := term.OK
+func (r Report) Worst() diag.Severity {
+	worst := diag.OK
 	for _, c := range r.Checks {
 		worst = worst.Worse(c.Status)
 	}
@@ -135,7 +136,7 @@ func (r Report) Worst() term.Severity {
 // Failed lists the checks that are not OK, as "node check".
 func (r Report) Failed() (bad []string) {
 	for _, c := range r.Checks {
-		if c.Status != term.OK {
+		if c.Status != diag.OK {
 			bad = append(bad, c.Node+" "+c.Name)
 		}
 	}
@@ -186,8 +187,8 @@ type targetNode struct {
 }
 
 // addCheck records the result of a check. hint is dropped if the check is OK.
-func (c *checker) addCheck(severity term.Severity, node, check, hint, format string, args ...any) {
-	if severity == term.OK {
+func (c *checker) addCheck(severity diag.Severity, node, check, hint, format string, args ...any) {
+	if severity == diag.OK {
 		hint = ""
 	}
 	c.add(Check{Status: severity, Node: node, Name: check, Detail: fmt.Sprintf(format, args...), Hint: hint})
@@ -197,7 +198,7 @@ func (c *checker) addCheck(severity term.Severity, node, check, hint, format str
 func (c *checker) add(check Check) {
 	kind, _, _ := strings.Cut(check.Name, " ") // a name can have an argument, as in "bucket KV_UNIBUS_users"
 	check.Guarantee = guaranteesByCheck()[kind]
-	check.Detail = term.OneLine(check.Detail)
+	check.Detail = wording.OneLine(check.Detail)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.checks = append(c.checks, check)
@@ -207,10 +208,10 @@ func (c *checker) add(check Check) {
 // problem and hint.
 func (c *checker) addPassOrFail(node, check, hint, okDetail, problem string) {
 	if problem != "" {
-		c.addCheck(term.Critical, node, check, hint, "%s", problem)
+		c.addCheck(diag.Critical, node, check, hint, "%s", problem)
 		return
 	}
-	c.addCheck(term.OK, node, check, "", "%s", okDetail)
+	c.addCheck(diag.OK, node, check, "", "%s", okDetail)
 }
 
 // addMissingFlag records a check that was skipped, but would run with one more flag.
@@ -273,7 +274,7 @@ func (c *checker) runChecks(ctx context.Context) {
 	// Group 2. Derive the test users' keys, and connect.
 	probes, err := deriveTestUsers(c.Reach.OpsSeed)
 	if err != nil {
-		c.addCheck(term.Unknown, "cluster", "probe", "unibusctl env", "no probe: %v", err)
+		c.addCheck(diag.Unknown, "cluster", "probe", "unibusctl env", "no probe: %v", err)
 		return
 	}
 	live, err := c.Live(ctx, c.Reach)
@@ -285,13 +286,13 @@ func (c *checker) runChecks(ctx context.Context) {
 		if bus.CodeOf(err) == bus.Unavailable && !nodes.IsTimeout(err) {
 			hint += "; " + nodes.SlowLinkHint
 		}
-		c.addError(term.Critical, "cluster", "store", hint, fmt.Errorf("cannot confirm that the control-plane state is current: %w", err))
+		c.addError(diag.Critical, "cluster", "store", hint, fmt.Errorf("cannot confirm that the control-plane state is current: %w", err))
 		return
 	}
 	defer live.Close()
 
 	// Connecting has made a test write.
-	c.addCheck(term.OK, "cluster", "store", "",
+	c.addCheck(diag.OK, "cluster", "store", "",
 		"a test write was stored by a quorum")
 	c.checkRecords(live)
 
@@ -308,7 +309,7 @@ func (c *checker) runChecks(ctx context.Context) {
 
 	// Group 3. The probes have their own connections, so they can go on after live is closed.
 	if err := c.registerProbeUsers(ctx, live, probes); err != nil {
-		c.addError(term.Unknown, "cluster", "probe", "unibusctl --direct user list", fmt.Errorf("doctor cannot create its test users: %w", err))
+		c.addError(diag.Unknown, "cluster", "probe", "unibusctl --direct user list", fmt.Errorf("doctor cannot create its test users: %w", err))
 		return
 	}
 	c.checkCalloutLeases(live.View.Holders())
@@ -333,7 +334,7 @@ func (c *checker) checkStreams(ctx context.Context) {
 		if !nodes.IsTimeout(err) {
 			err = fmt.Errorf("no server accepts the ops seed: %w", err)
 		}
-		c.addError(term.Critical, "cluster", "store", "unibusctl cluster status", err)
+		c.addError(diag.Critical, "cluster", "store", "unibusctl cluster status", err)
 		return
 	}
 	defer nc.Close()
@@ -385,20 +386,20 @@ func (c *checker) checkStreamHealth(h stream.Health) {
 		} else if bus.CodeOf(h.Err) == bus.Conflict && h.Replicas != stream.Replicas {
 			hint = bus.Command("nats --context unibus-ops stream edit %s --replicas %d", h.Stream, stream.Replicas)
 		}
-		c.addError(term.Critical, "cluster", check, hint, h.Err)
+		c.addError(diag.Critical, "cluster", check, hint, h.Err)
 	case h.Leader == "":
-		c.addCheck(term.Critical, "cluster", check, hint, "no leader: %s", summary)
+		c.addCheck(diag.Critical, "cluster", check, hint, "no leader: %s", summary)
 	case h.FollowersCurrent < stream.Replicas-1:
-		c.addCheck(term.Warning, "cluster", check, hint, "%s", summary)
+		c.addCheck(diag.Warning, "cluster", check, hint, "%s", summary)
 	case h.UsedFraction() >= stream.UsageWarningThreshold:
 		// Suggest raising the limit by a quarter, but by no more than maxGrowthMiB. Even the smallest NATS account must
 		// keep enough space to store a revocation.
 		const maxGrowthMiB = 96
 		limitMiB := h.LimitBytes >> 20
 		hint = fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes %dMiB", h.Stream, limitMiB+min(limitMiB/4, maxGrowthMiB))
-		c.addCheck(term.Warning, "cluster", check, hint, "filled to %.0f %%; at 80 %% members can change nothing in it", 100*h.UsedFraction())
+		c.addCheck(diag.Warning, "cluster", check, hint, "filled to %.0f %%; at 80 %% members can change nothing in it", 100*h.UsedFraction())
 	default:
-		c.addCheck(term.OK, "cluster", check, "", "%s, settings correct", summary)
+		c.addCheck(diag.OK, "cluster", check, "", "%s, settings correct", summary)
 	}
 }
 

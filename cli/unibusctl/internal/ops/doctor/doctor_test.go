@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // A date in whole seconds shows no offset for a correct clock, and some offset
@@ -49,11 +49,11 @@ func TestMembershipSeverity(t *testing.T) {
 	}
 	for _, c := range []struct {
 		answer string
-		want   term.Severity
+		want   diag.Severity
 	}{
-		{`{"status":"ok","node":"n1","error":""}`, term.OK},
-		{`{"status":"ok","node":"n1","error":"stream KV_UNIBUS_users is filled to 60 %"}`, term.Warning},
-		{`{"status":"faulty","node":"n1","error":"its store takes no writes; it stays in service: n2 does not serve"}`, term.Critical},
+		{`{"status":"ok","node":"n1","error":""}`, diag.OK},
+		{`{"status":"ok","node":"n1","error":"stream KV_UNIBUS_users is filled to 60 %"}`, diag.Warning},
+		{`{"status":"faulty","node":"n1","error":"its store takes no writes; it stays in service: n2 does not serve"}`, diag.Critical},
 	} {
 		answer = c.answer
 		v := &checker{Reach: nodes.Reach{CA: ca}, Now: time.Now}

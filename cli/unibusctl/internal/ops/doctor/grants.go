@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/audit"
@@ -43,14 +43,14 @@ func (c *checker) checkGrants(ctx context.Context, live *admin.Live) {
 
 	// Report the first maxGrants violations.
 	for _, violation := range violations[:min(len(violations), maxGrants)] {
-		c.addCheck(term.Warning, "cluster", "grants", violation.End /* the command that fixes it */, "%s", violation.Found /* the description */)
+		c.addCheck(diag.Warning, "cluster", "grants", violation.End /* the command that fixes it */, "%s", violation.Found /* the description */)
 	}
 	switch {
 	case len(violations) == 0:
-		c.addCheck(term.OK, "cluster", "grants", "",
+		c.addCheck(diag.OK, "cluster", "grants", "",
 			"no grant outlasts its creator's access")
 	case len(violations) > maxGrants:
-		c.addCheck(term.Warning, "cluster", "grants", "unibusctl doctor, after those above", "and %d more", len(violations)-maxGrants)
+		c.addCheck(diag.Warning, "cluster", "grants", "unibusctl doctor, after those above", "and %d more", len(violations)-maxGrants)
 	}
 }
 

@@ -21,12 +21,12 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/natsinfo"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/internal/wording"
 )
@@ -40,7 +40,7 @@ func (c *checker) checkServer(ctx context.Context, n *targetNode) {
 	began := time.Now()
 	info, err := natsinfo.ReadInfo(ctx, nodes.HostPort(n.natsURL))
 	if err != nil {
-		c.addError(term.Critical, n.name, "nats.tls", "systemctl status unibus-nats, on the node", fmt.Errorf("%w: %w", errNoResponse, err))
+		c.addError(diag.Critical, n.name, "nats.tls", "systemctl status unibus-nats, on the node", fmt.Errorf("%w: %w", errNoResponse, err))
 		return
 	}
 
@@ -148,11 +148,11 @@ func (c *checker) checkConnectionRefused(n *targetNode, check, hint string, logi
 	switch {
 	case err == nil:
 		nc.Close()
-		c.addCheck(term.Critical, n.name, check, hint, "ADMITTED")
+		c.addCheck(diag.Critical, n.name, check, hint, "ADMITTED")
 	case errors.Is(err, nats.ErrAuthorization):
-		c.addCheck(term.OK, n.name, check, "", "refused in %s", took)
+		c.addCheck(diag.OK, n.name, check, "", "refused in %s", took)
 	default:
-		c.addError(term.Critical, n.name, check, hint, unansweredLoginError(err))
+		c.addError(diag.Critical, n.name, check, hint, unansweredLoginError(err))
 	}
 }
 
@@ -180,7 +180,7 @@ func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady b
 	c.mu.Unlock()
 
 	// Classify the response, the worst case first. Every case is Critical unless it says otherwise.
-	severity := term.Critical
+	severity := diag.Critical
 	hint := "unibusctl cluster status"
 	var detail string
 	switch {
@@ -204,10 +204,10 @@ func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady b
 	case health.UnavailableStreams > 0: // the node is fine, but some streams have too few working replicas
 		detail = fmt.Sprintf("serves, but %s", health.Error)
 	case health.Error != "": // a lesser problem
-		severity = term.Warning
+		severity = diag.Warning
 		detail = fmt.Sprintf("serves, but %s", health.Error)
 	default:
-		severity = term.OK
+		severity = diag.OK
 		detail = fmt.Sprintf("healthz 200, %s", health.Version)
 	}
 
@@ -226,13 +226,13 @@ func (c *checker) checkCertificate(ctx context.Context, n *targetNode, check str
 		return
 	}
 	if err != nil {
-		c.addError(term.Critical, n.name, check, bus.Command("unibusctl pki status --connect %s", port.Address), err)
+		c.addError(diag.Critical, n.name, check, bus.Command("unibusctl pki status --connect %s", port.Address), err)
 		return
 	}
 
 	hint := nodes.RenewCommand(n.name)
 	status := pki.PortCertStatus(presented, c.Now())
-	if status.Severity != term.OK {
+	if status.Severity != diag.OK {
 		c.addCheck(status.Severity, n.name, check, hint, "%s", status.Note)
 		return
 	}
@@ -245,11 +245,11 @@ func (c *checker) checkCertificate(ctx context.Context, n *targetNode, check str
 			if nodes.IsTimeout(err) { // a new certificate would not help
 				hint = "unibusctl cluster status"
 			}
-			c.addError(term.Critical, n.name, check, hint, err)
+			c.addError(diag.Critical, n.name, check, hint, err)
 			return
 		}
 	}
-	c.addCheck(term.OK, n.name, check, "", "%d days left", status.Days)
+	c.addCheck(diag.OK, n.name, check, "", "%d days left", status.Days)
 }
 
 // addRouteError records that a node's route port couldn't be checked. Either the port didn't respond, or it is
@@ -257,11 +257,11 @@ func (c *checker) checkCertificate(ctx context.Context, n *targetNode, check str
 func (c *checker) addRouteError(n *targetNode, check string, err error) {
 	switch {
 	case !errors.Is(err, remote.ErrNoTunnel):
-		c.addError(term.Critical, n.name, check, "systemctl status unibus-nats, on the node", err)
+		c.addError(diag.Critical, n.name, check, "systemctl status unibus-nats, on the node", err)
 	case c.MaySkipRoutes:
 		c.addSkipped("the route port of " + n.name + ": it needs your ssh login there")
 	default:
-		c.addError(term.Critical, n.name, check, "unibusctl cluster login", err)
+		c.addError(diag.Critical, n.name, check, "unibusctl cluster login", err)
 	}
 }
 
@@ -296,10 +296,10 @@ func (c *checker) checkRouteTLS(ctx context.Context, n *targetNode, port remote.
 
 	switch {
 	case err == nil:
-		c.addCheck(term.OK, n.name, "route.tls", "",
+		c.addCheck(diag.OK, n.name, "route.tls", "",
 			"TLS only, and %d unauthenticated routes refused", len(attempts))
 	case errors.As(err, new(violationError)): // the server accepted a route
-		c.addError(term.Critical, n.name, "route.tls",
+		c.addError(diag.Critical, n.name, "route.tls",
 			"unibusctl config check --dir /etc/unibus, on the node: cluster { tls { verify: true } }", err)
 	default: // the port couldn't be tested
 		c.addRouteError(n, "route.tls", err)
@@ -416,16 +416,16 @@ func (c *checker) checkLoopback(ctx context.Context, n *targetNode) {
 		return
 	}
 	if len(exposed) == 0 && c.isOutOfTime() { // the dials were cut short, so their failure proves nothing
-		c.addError(term.Unknown, n.name, "monitor.loopback", "", context.DeadlineExceeded)
+		c.addError(diag.Unknown, n.name, "monitor.loopback", "", context.DeadlineExceeded)
 		return
 	}
 	if len(exposed) == 0 {
-		c.addCheck(term.OK, n.name, "monitor.loopback", "", "not reachable from other machines")
+		c.addCheck(diag.OK, n.name, "monitor.loopback", "", "not reachable from other machines")
 		return
 	}
 
 	slices.Sort(exposed)
-	c.addCheck(term.Critical, n.name, "monitor.loopback",
+	c.addCheck(diag.Critical, n.name, "monitor.loopback",
 		"on the node, bind the listener to 127.0.0.1: http in nats/node.conf, or UNIBUS_ADMIN_LISTEN in membership.env or authcallout.env",
 		"%s", strings.Join(exposed, "; "))
 }
@@ -457,7 +457,7 @@ func (c *checker) checkVarz(ctx context.Context, n *targetNode) {
 		return
 	}
 	if err != nil {
-		c.addError(term.Unknown, n.name, "listeners", "nats --context unibus-sys server report",
+		c.addError(diag.Unknown, n.name, "listeners", "nats --context unibus-sys server report",
 			fmt.Errorf("the server does not report its state: %w", err))
 		return
 	}
@@ -535,7 +535,7 @@ func (c *checker) checkConfigDrift(ctx context.Context, n *targetNode, runningDi
 
 	binary, err := lint.FindServer(c.Server)
 	if err != nil {
-		c.addError(term.Unknown, n.name, "config", "--nats-server BINARY", fmt.Errorf("not compared: %w", err))
+		c.addError(diag.Unknown, n.name, "config", "--nats-server BINARY", fmt.Errorf("not compared: %w", err))
 		return
 	}
 
@@ -543,10 +543,10 @@ func (c *checker) checkConfigDrift(ctx context.Context, n *targetNode, runningDi
 	problem := ""
 	switch {
 	case err != nil && ctx.Err() != nil:
-		c.addError(term.Unknown, n.name, "config", bus.Command("unibusctl config check --dir %s", c.Etc), fmt.Errorf("not compared: %w", ctx.Err()))
+		c.addError(diag.Unknown, n.name, "config", bus.Command("unibusctl config check --dir %s", c.Etc), fmt.Errorf("not compared: %w", ctx.Err()))
 		return
 	case err != nil:
-		problem = "the server refuses the configuration on disk: " + term.OneLine(err.Error())
+		problem = "the server refuses the configuration on disk: " + wording.OneLine(err.Error())
 	case diskDigest == "" || diskDigest != digestPattern.FindString(runningDigest): // digestPattern extracts the hex digest
 		problem = "the server runs another configuration than the one on disk"
 	}

@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"slices"
 
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // manyConnections is the number of connections from which a reconnect storm can overload small nodes.
@@ -50,7 +50,7 @@ func (c *checker) checkPacing(ctx context.Context) {
 	for i, h := range hosts {
 		switch states[i] {
 		case "ready":
-			c.addCheck(term.OK, h.Name, "pacing", "", "nftables works, and unibus-pace.path is active")
+			c.addCheck(diag.OK, h.Name, "pacing", "", "nftables works, and unibus-pace.path is active")
 		case "no-nft":
 			recommend("install the nftables package on " + h.Name)
 		case "no-kernel":

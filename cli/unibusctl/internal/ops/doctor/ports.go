@@ -5,9 +5,9 @@ import (
 	"slices"
 	"strings"
 
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // checkPorts checks that no firewall blocks each node's ports, by trying them from this host, and over ssh from the
@@ -30,7 +30,7 @@ func (c *checker) checkPorts(ctx context.Context) {
 	}
 
 	for _, h := range hosts {
-		worst := term.OK
+		worst := diag.OK
 		var problems, fixes []string
 		for _, link := range closed {
 			if link.To == h.Name {
@@ -45,7 +45,7 @@ func (c *checker) checkPorts(ctx context.Context) {
 		case len(problems) > 0:
 			c.addCheck(worst, h.Name, "ports", "if the node runs: "+strings.Join(slices.Compact(fixes), "; "), "%s", strings.Join(problems, "; "))
 		case err == nil: // report success only if all ports could be tried
-			c.addCheck(term.OK, h.Name, "ports", "", "open to your machine and the other nodes")
+			c.addCheck(diag.OK, h.Name, "ports", "", "open to your machine and the other nodes")
 		}
 	}
 }

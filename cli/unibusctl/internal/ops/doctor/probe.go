@@ -15,9 +15,9 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/selftest"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/control/lease"
@@ -99,7 +99,7 @@ func (c *checker) checkRecords(live *admin.Live) {
 func (c *checker) checkConnectionLimits(ctx context.Context, live *admin.Live) {
 	records, _, err := live.Audit(ctx, bus.AuditQuery{Action: bus.AuditConnectionLimit, Since: c.Now().Add(-bus.AuditConnectionLimitInterval)})
 	if err != nil {
-		c.addError(term.Unknown, "cluster", "connections", "unibusctl audit list --action "+bus.AuditConnectionLimit, err)
+		c.addError(diag.Unknown, "cluster", "connections", "unibusctl audit list --action "+bus.AuditConnectionLimit, err)
 		return
 	}
 
@@ -115,11 +115,11 @@ func (c *checker) checkConnectionLimits(ctx context.Context, live *admin.Live) {
 		if u, _, err := live.View.State().Find(user); err == nil {
 			user = string(u.Handle)
 		}
-		c.addCheck(term.Warning, "cluster", "connections", bus.Command("unibusctl conn list --user %s", user), "%s has %s", user, r.Detail)
+		c.addCheck(diag.Warning, "cluster", "connections", bus.Command("unibusctl conn list --user %s", user), "%s has %s", user, r.Detail)
 	}
 
 	if len(reported) == 0 {
-		c.addCheck(term.OK, "cluster", "connections", "", "no user has too many")
+		c.addCheck(diag.OK, "cluster", "connections", "", "no user has too many")
 	}
 }
 
@@ -128,7 +128,7 @@ func (c *checker) checkConnectionLimits(ctx context.Context, live *admin.Live) {
 func (c *checker) checkForwarders(ctx context.Context, live *admin.Live) {
 	forwarders, err := change.ListForwarders(ctx, live.Store)
 	if err != nil {
-		c.addError(term.Unknown, "cluster", "forwards", "unibusctl room forwarders", err)
+		c.addError(diag.Unknown, "cluster", "forwards", "unibusctl room forwarders", err)
 		return
 	}
 
@@ -140,11 +140,11 @@ func (c *checker) checkForwarders(ctx context.Context, live *admin.Live) {
 	}
 
 	if len(idle) > 0 {
-		c.addCheck(term.Warning, "cluster", "forwards", "unibusctl room forwarders", "%s", strings.Join(idle, "; "))
+		c.addCheck(diag.Warning, "cluster", "forwards", "unibusctl room forwarders", "%s", strings.Join(idle, "; "))
 		return
 	}
 
-	c.addCheck(term.OK, "cluster", "forwards", "", "%d, all active", len(forwarders))
+	c.addCheck(diag.OK, "cluster", "forwards", "", "%d, all active", len(forwarders))
 }
 
 func describeForwarderState(state string) string {
@@ -276,11 +276,11 @@ func oldLeasesLeft(age time.Duration) time.Duration {
 func (c *checker) checkCalloutLeases(holders []lease.Holder) {
 	for _, n := range c.nodes {
 		if slices.ContainsFunc(holders, func(h lease.Holder) bool { return h.Service == "authcallout" && h.Node == n.name }) {
-			c.addCheck(term.OK, n.name, "callout", "", "holds a lease")
+			c.addCheck(diag.OK, n.name, "callout", "", "holds a lease")
 			continue
 		}
 
-		c.addCheck(term.Critical, n.name, "callout", "journalctl -u unibus-authcallout, on the node",
+		c.addCheck(diag.Critical, n.name, "callout", "journalctl -u unibus-authcallout, on the node",
 			"the auth service of this node is down, or has no current list of users")
 	}
 }
@@ -527,7 +527,7 @@ func (c *checker) checkCrossNodeDelivery(ctx context.Context, probes *probeSet, 
 	for name, nc := range memberConns {
 		sub, err := nc.SubscribeSync(bus.RoomSubscribe(probes.room))
 		if err != nil {
-			c.addError(term.Unknown, name, "room.across", "unibusctl cluster status", err)
+			c.addError(diag.Unknown, name, "room.across", "unibusctl cluster status", err)
 			continue
 		}
 		subsByNode[name] = sub
@@ -567,7 +567,7 @@ func (c *checker) checkCrossNodeDelivery(ctx context.Context, probes *probeSet, 
 			for missing > 0 {
 				m, err := sub.NextMsgWithContext(ctx)
 				if err != nil {
-					c.addError(term.Critical, name, "room.across", "unibusctl cluster status", deliveryError(len(seen), len(sendersByToken), err))
+					c.addError(diag.Critical, name, "room.across", "unibusctl cluster status", deliveryError(len(seen), len(sendersByToken), err))
 					return
 				}
 				token := m.Subject[strings.LastIndexByte(m.Subject, '.')+1:]
@@ -577,10 +577,10 @@ func (c *checker) checkCrossNodeDelivery(ctx context.Context, probes *probeSet, 
 				}
 			}
 			if len(sendersByToken) < len(c.nodes) {
-				c.addCheck(term.OK, name, "room.across", "", "received the messages of %d of %d nodes; the rest were not tried", len(sendersByToken), len(c.nodes))
+				c.addCheck(diag.OK, name, "room.across", "", "received the messages of %d of %d nodes; the rest were not tried", len(sendersByToken), len(c.nodes))
 				return
 			}
-			c.addCheck(term.OK, name, "room.across", "", "received the messages of all %d nodes", len(sendersByToken))
+			c.addCheck(diag.OK, name, "room.across", "", "received the messages of all %d nodes", len(sendersByToken))
 		})
 	}
 

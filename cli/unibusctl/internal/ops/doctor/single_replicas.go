@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/backup/backups"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/natsd/sys"
@@ -20,12 +20,12 @@ import (
 func (c *checker) checkSingleReplicas(ctx context.Context, live *admin.Live) {
 	nodeNames, err := live.View.Nodes(ctx)
 	if err != nil {
-		c.addError(term.Unknown, "cluster", "replicas", nodes.StatusCommand, err)
+		c.addError(diag.Unknown, "cluster", "replicas", nodes.StatusCommand, err)
 		return
 	}
 	list, err := sys.AppSurvey{Conn: live.Conn, Nodes: nodeNames, SkipsConsumers: true}.Run(ctx)
 	if err != nil {
-		c.addError(term.Unknown, "cluster", "replicas", nodes.StatusCommand, err)
+		c.addError(diag.Unknown, "cluster", "replicas", nodes.StatusCommand, err)
 		return
 	}
 
@@ -50,7 +50,7 @@ func (c *checker) checkSingleReplicas(ctx context.Context, live *admin.Live) {
 	}
 	record, err := backups.Load(ctx, live.Conn)
 	if err != nil {
-		c.addError(term.Unknown, "cluster", "backup.apart", nodes.StatusCommand, err)
+		c.addError(diag.Unknown, "cluster", "backup.apart", nodes.StatusCommand, err)
 		return
 	}
 	for _, node := range slices.Sorted(maps.Keys(onDisk)) {
@@ -71,16 +71,16 @@ func (c *checker) checkAccountReplicas(account bus.AppAccountInfo, silentNodes [
 	check := "replicas " + string(account.Name)
 	switch {
 	case account.AcceptsSingleReplicas:
-		c.addCheck(term.OK, "cluster", check, "", "the account accepts streams with one replica")
+		c.addCheck(diag.OK, "cluster", check, "", "the account accepts streams with one replica")
 	case len(single) > 0:
 		hint := "add replicas after reading their effects in unibusctl help stream-failures, or accept the risk: " +
 			bus.Command("unibusctl account set %s --single-replicas", account.Name)
-		c.addCheck(term.Warning, "cluster", check, hint, "one disk failure would lose these streams, which have one replica: %s",
+		c.addCheck(diag.Warning, "cluster", check, hint, "one disk failure would lose these streams, which have one replica: %s",
 			nodes.NameFirst(single, len(single)))
 	case len(silentNodes) > 0:
 		c.addSkipped("streams whose only replica is on " + wording.JoinWithOr(silentNodes) + ": no response")
 	default:
-		c.addCheck(term.OK, "cluster", check, "", "no stream has only one replica")
+		c.addCheck(diag.OK, "cluster", check, "", "no stream has only one replica")
 	}
 }
 
@@ -110,9 +110,9 @@ func (c *checker) checkBackupApart(node string, streams []string, record backups
 	}
 
 	if newest == nil || now.Sub(newest.CreatedAt) > maxAge {
-		c.addCheck(term.Warning, node, "backup.apart", "let another node take backups (BACKUP_NODES in nodes.env), then run unibusctl backup now",
+		c.addCheck(diag.Warning, node, "backup.apart", "let another node take backups (BACKUP_NODES in nodes.env), then run unibusctl backup now",
 			"no other node or off-site storage has a recent backup, and this node has the only replica of %s", nodes.NameFirst(streams, len(streams)))
 		return
 	}
-	c.addCheck(term.OK, node, "backup.apart", "", "a complete backup from %s ago is on another node or off-site", wording.FormatDuration(now.Sub(newest.CreatedAt)))
+	c.addCheck(diag.OK, node, "backup.apart", "", "a complete backup from %s ago is on another node or off-site", wording.FormatDuration(now.Sub(newest.CreatedAt)))
 }

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/internal/backup/backups"
 )
 
@@ -14,11 +14,11 @@ func TestSingleReplicasAreAWarning(t *testing.T) {
 	for name, c := range map[string]struct {
 		account bus.AppAccountInfo
 		silent  []string
-		want    []term.Severity
+		want    []diag.Severity
 	}{
-		"not accepted":       {bus.AppAccountInfo{Streams: single}, nil, []term.Severity{term.Warning}},
-		"accepted":           {bus.AppAccountInfo{Streams: single, AcceptsSingleReplicas: true}, nil, []term.Severity{term.OK}},
-		"replicated":         {bus.AppAccountInfo{Streams: single[1:]}, nil, []term.Severity{term.OK}},
+		"not accepted":       {bus.AppAccountInfo{Streams: single}, nil, []diag.Severity{diag.Warning}},
+		"accepted":           {bus.AppAccountInfo{Streams: single, AcceptsSingleReplicas: true}, nil, []diag.Severity{diag.OK}},
+		"replicated":         {bus.AppAccountInfo{Streams: single[1:]}, nil, []diag.Severity{diag.OK}},
 		"a node is not seen": {bus.AppAccountInfo{Streams: single[1:]}, []string{"n3"}, nil},
 	} {
 		checker := &checker{skipped: map[string]string{}}
@@ -34,12 +34,12 @@ func TestBackupMustBeApartFromTheOnlyReplica(t *testing.T) {
 	recent, old := &bus.BackupInfo{CreatedAt: now.Add(-time.Hour)}, &bus.BackupInfo{CreatedAt: now.Add(-48 * time.Hour)}
 	for name, c := range map[string]struct {
 		record backups.Record
-		want   term.Severity
+		want   diag.Severity
 	}{
-		"same node":    {backups.Record{Nodes: map[string]backups.NodeReport{"n1": {Newest: recent}}}, term.Warning},
-		"old one":      {backups.Record{Nodes: map[string]backups.NodeReport{"n1": {Newest: recent}, "n2": {Newest: old}}}, term.Warning},
-		"another node": {backups.Record{Nodes: map[string]backups.NodeReport{"n2": {Newest: recent}}}, term.OK},
-		"off-site":     {backups.Record{Offsite: recent}, term.OK},
+		"same node":    {backups.Record{Nodes: map[string]backups.NodeReport{"n1": {Newest: recent}}}, diag.Warning},
+		"old one":      {backups.Record{Nodes: map[string]backups.NodeReport{"n1": {Newest: recent}, "n2": {Newest: old}}}, diag.Warning},
+		"another node": {backups.Record{Nodes: map[string]backups.NodeReport{"n2": {Newest: recent}}}, diag.OK},
+		"off-site":     {backups.Record{Offsite: recent}, diag.OK},
 	} {
 		checker := &checker{Options: Options{Now: func() time.Time { return now }}}
 		checker.checkBackupApart("n1", []string{"shop/CACHE"}, c.record, 28*time.Hour)

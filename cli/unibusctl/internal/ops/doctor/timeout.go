@@ -5,8 +5,8 @@ import (
 	"errors"
 	"time"
 
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/control/admin"
 )
 
@@ -53,21 +53,21 @@ var errNoResponse = errors.New("does not answer")
 // addOKOrError records a check as OK, with okDetail, if err is nil, and otherwise as a critical error.
 func (c *checker) addOKOrError(node, check, hint, okDetail string, err error) {
 	if err != nil {
-		c.addError(term.Critical, node, check, hint, err)
+		c.addError(diag.Critical, node, check, hint, err)
 		return
 	}
-	c.addCheck(term.OK, node, check, "", "%s", okDetail)
+	c.addCheck(diag.OK, node, check, "", "%s", okDetail)
 }
 
 // addError records a check that has failed with err. If the whole run is out of time, the check is recorded as unknown
 // instead, because a request that was cut short says nothing about the cluster.
-func (c *checker) addError(severity term.Severity, node, check, hint string, err error) {
+func (c *checker) addError(severity diag.Severity, node, check, hint string, err error) {
 	result := Check{Status: severity, Node: node, Name: check, Detail: err.Error(), Hint: hint, IsSilent: errors.Is(err, errNoResponse)}
 
 	switch {
 	case errors.As(err, new(violationError)): // a wrong response counts, however late it is
 	case c.isOutOfTime():
-		result.Status = term.Unknown
+		result.Status = diag.Unknown
 		result.IsSilent = false
 		result.Detail = "no answer in time: the time limit of all checks has run out"
 		result.Hint = "a longer --timeout"

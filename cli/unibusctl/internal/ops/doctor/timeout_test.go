@@ -11,7 +11,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/diag"
 )
 
 // The end of the time limit is reported as that, and hides no wrong response.
@@ -19,17 +19,17 @@ func TestTimeLimitIsNoDiagnosis(t *testing.T) {
 	for name, tc := range map[string]struct {
 		err         error
 		isOutOfTime bool
-		want        term.Severity
+		want        diag.Severity
 		words       string
 		timedOut    bool
 	}{
-		"the run ends":       {deliveryError(1, 3, context.DeadlineExceeded), true, term.Unknown, "has run out", true},
-		"a late violation":   {newViolation("ADMITTED"), true, term.Critical, "ADMITTED", false},
-		"only its own":       {deliveryError(1, 3, context.DeadlineExceeded), false, term.Critical, "a route is missing or congested", true},
-		"not even its own":   {deliveryError(0, 3, context.DeadlineExceeded), false, term.Critical, "nodes: context deadline", true},
-		"a lost connection":  {io.EOF, false, term.Critical, "EOF", false},
-		"a refused route":    {ignoreRejection(io.EOF), false, term.OK, "fine", false},
-		"an undecided route": {ignoreRejection(context.Canceled), true, term.Unknown, "has run out", true},
+		"the run ends":       {deliveryError(1, 3, context.DeadlineExceeded), true, diag.Unknown, "has run out", true},
+		"a late violation":   {newViolation("ADMITTED"), true, diag.Critical, "ADMITTED", false},
+		"only its own":       {deliveryError(1, 3, context.DeadlineExceeded), false, diag.Critical, "a route is missing or congested", true},
+		"not even its own":   {deliveryError(0, 3, context.DeadlineExceeded), false, diag.Critical, "nodes: context deadline", true},
+		"a lost connection":  {io.EOF, false, diag.Critical, "EOF", false},
+		"a refused route":    {ignoreRejection(io.EOF), false, diag.OK, "fine", false},
+		"an undecided route": {ignoreRejection(context.Canceled), true, diag.Unknown, "has run out", true},
 	} {
 		c := &checker{isOutOfTime: func() bool { return tc.isOutOfTime }}
 		c.addOKOrError("n1", "room.across", "unibusctl status", "fine", tc.err)
@@ -51,7 +51,7 @@ func TestUnansweredLoginIsNoBreach(t *testing.T) {
 	c := &checker{isOutOfTime: func() bool { return false }}
 	c.Now = time.Now
 	c.checkConnectionRefused(&targetNode{name: "n1", natsURL: "tls://" + silent.Addr().String()}, "deny.anonymous", "", nats.Timeout(time.Millisecond))
-	if got := c.checks[0]; got.Status != term.Critical || !strings.Contains(fmt.Sprint(got), "it didn't get in") {
+	if got := c.checks[0]; got.Status != diag.Critical || !strings.Contains(fmt.Sprint(got), "it didn't get in") {
 		t.Errorf("%+v", got)
 	}
 }

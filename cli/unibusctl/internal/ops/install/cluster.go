@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
@@ -15,7 +17,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -27,7 +28,7 @@ const (
 // Cluster installs one cluster. Call Inspect and then Check. Then call MakeKeys, Install and Start from within Run.
 // Only Install and Start need the inventory to be on disk.
 type Cluster struct {
-	*term.Console
+	dialog.Console
 	Inventory *inventory.Inventory
 	Options   deploy.Options
 	Sources   deploy.Sources
@@ -130,12 +131,12 @@ func (c *Cluster) Check(ctx context.Context) error {
 		return nil
 	}
 
-	var findings term.Findings
+	var findings diag.Findings
 	for _, m := range c.Machines {
 		findings = append(findings, m.Check(c.Inventory)...)
 
 		// Missing backup tools are only a warning, so that they can't block a recovery.
-		missingTools, err := m.CheckBackupPrograms(ctx, c.Inventory, term.Warning)
+		missingTools, err := m.CheckBackupPrograms(ctx, c.Inventory, diag.Warning)
 		if err != nil {
 			return err
 		}
@@ -154,7 +155,7 @@ func (c *Cluster) CheckPrograms() error {
 	if c.HasStarted() {
 		return nil
 	}
-	return c.Sources.CheckPrograms(c.Machines, c.Version)
+	return c.Sources.CheckPrograms(c.Machines, c.Invoked().Version)
 }
 
 // Run carries out an installation. It calls show to print the plan, asks the user to confirm question, and then calls
@@ -208,12 +209,11 @@ func (c *Cluster) Install(ctx context.Context) error {
 
 // Silent returns a copy of c for running one command as a step of another, whose plan the user has already confirmed.
 // It doesn't prompt, and hides the step's results and advice, which don't apply.
-func Silent(c *term.Console) *term.Console {
-	silent := *c
-	silent.Out = term.NewScreen(io.Discard)
-	silent.Quiet = !c.Verbose
-	silent.Yes = true
-	return &silent
+func Silent(c dialog.Console) dialog.Console {
+	silent := c.WithoutResults()
+	silent.Invoked().Quiet = !c.Invoked().Verbose
+	silent.Invoked().Yes = true
+	return silent
 }
 
 // Start starts the nodes that have never run, waits until all are ready, and records that the cluster has formed.
@@ -249,5 +249,5 @@ func (c *Cluster) Start(ctx context.Context) error {
 
 // Reach returns the addresses and the CA of the cluster.
 func (c *Cluster) Reach() nodes.Reach {
-	return nodes.Reach{CA: pki.Dir(c.Sources.PKI).CACert(pki.ClientCA), Timeout: c.Timeout}.ForInventory(c.Inventory)
+	return nodes.Reach{CA: pki.Dir(c.Sources.PKI).CACert(pki.ClientCA), Timeout: c.Invoked().Timeout}.ForInventory(c.Inventory)
 }

@@ -11,10 +11,12 @@ import (
 	"strconv"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/diag"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -34,7 +36,7 @@ type Network struct {
 // FindNodes works out the addresses and ports of a new cluster's nodes, given an ssh login for each host. A node's
 // public address is the one that ssh connects to. Routes between the nodes use a private network if one connects all
 // hosts, unless layout says otherwise.
-func FindNodes(ctx context.Context, c *term.Console, access remote.Access, logins []string, layout Layout) (Network, error) {
+func FindNodes(ctx context.Context, c dialog.Console, access remote.Access, logins []string, layout Layout) (Network, error) {
 	network := Network{RouteNetwork: "public"}
 	for i, login := range logins {
 		n := inventory.Node{Name: fmt.Sprintf("n%d", i+1), SSH: login}
@@ -69,7 +71,7 @@ func FindNodes(ctx context.Context, c *term.Console, access remote.Access, login
 
 		// Test that address from the other hosts. ForNodes says how serious it is if they can't reach it, and setting
 		// it turns the test on.
-		blockedLinks, err := findClosedPorts(ctx, machines, []remote.NeededPort{{Name: "route", Address: routeAddress, ForNodes: term.Critical}})
+		blockedLinks, err := findClosedPorts(ctx, machines, []remote.NeededPort{{Name: "route", Address: routeAddress, ForNodes: diag.Critical}})
 		if err != nil {
 			return Network{}, err
 		}
@@ -94,7 +96,7 @@ func FindNodes(ctx context.Context, c *term.Console, access remote.Access, login
 
 // FindNode works out the addresses of a host that will join the cluster in inv under the given node name. If the
 // cluster's routes use a private network and the host has no address in it, the error has the code bus.NotFound.
-func FindNode(ctx context.Context, c *term.Console, access remote.Access, inv *inventory.Inventory, name, login string) (inventory.Node, error) {
+func FindNode(ctx context.Context, c dialog.Console, access remote.Access, inv *inventory.Inventory, name, login string) (inventory.Node, error) {
 	machines, err := inspectNew(ctx, c, access, []inventory.Node{{Name: name, SSH: login, Ports: inv.Nodes[0].Ports}})
 	if err != nil {
 		return inventory.Node{}, err
@@ -117,13 +119,13 @@ func FindNode(ctx context.Context, c *term.Console, access remote.Access, inv *i
 // inspectNew examines hosts that aren't in an inventory yet, and sets each one's public address to the address that ssh
 // connects to. It rejects invalid or duplicate logins, loopback addresses, and hosts that are installed under another
 // node name.
-func inspectNew(ctx context.Context, c *term.Console, access remote.Access, newNodes []inventory.Node) ([]*remote.Machine, error) {
+func inspectNew(ctx context.Context, c dialog.Console, access remote.Access, newNodes []inventory.Node) ([]*remote.Machine, error) {
 	for i, n := range newNodes {
 		if !inventory.IsLogin(n.SSH) {
-			return nil, term.Usagef("the ssh login %s is not in the form [USER@]HOST", wording.Quote(n.SSH))
+			return nil, clierr.Usagef("the ssh login %s is not in the form [USER@]HOST", wording.Quote(n.SSH))
 		}
 		if slices.ContainsFunc(newNodes[:i], func(other inventory.Node) bool { return other.SSH == n.SSH }) {
-			return nil, term.Usagef("host %s is named twice: each node needs its own host", n.SSH)
+			return nil, clierr.Usagef("host %s is named twice: each node needs its own host", n.SSH)
 		}
 	}
 
@@ -160,7 +162,7 @@ func inspectNew(ctx context.Context, c *term.Console, access remote.Access, newN
 
 // inspect examines the hosts concurrently over ssh. It returns an error if any can't be examined, or if two are the
 // same host.
-func inspect(ctx context.Context, c *term.Console, hosts []*remote.Host) ([]*remote.Machine, error) {
+func inspect(ctx context.Context, c dialog.Console, hosts []*remote.Host) ([]*remote.Machine, error) {
 	type result struct {
 		machine *remote.Machine
 		err     error
@@ -174,7 +176,7 @@ func inspect(ctx context.Context, c *term.Console, hosts []*remote.Host) ([]*rem
 	for i, r := range results {
 		// ssh may have failed because it doesn't know the host's key. At a terminal, let the user confirm the key and
 		// try again.
-		if r.err != nil && c.IsInteractive() && !c.NoInput {
+		if r.err != nil && c.IsInteractive() && !c.Invoked().NoInput {
 			hosts[i].ConfirmHostKey(ctx)
 			r.machine, r.err = hosts[i].Inspect(ctx, c.Now)
 		}

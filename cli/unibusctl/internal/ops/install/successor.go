@@ -6,9 +6,10 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -19,7 +20,7 @@ import (
 // An interrupted run, or the operator, may already have replaced the entry in the inventory. Then old has only its Name
 // set.
 func FindSuccessor(
-	ctx context.Context, c *term.Console, access remote.Access, inv *inventory.Inventory, lostName string, requested inventory.Node,
+	ctx context.Context, c dialog.Console, access remote.Access, inv *inventory.Inventory, lostName string, requested inventory.Node,
 ) (old, successor inventory.Node, err error) {
 	// Look up both ends in the inventory. Here, err just means that the lost node isn't listed.
 	old, err = inv.Node(lostName)
@@ -38,7 +39,7 @@ func FindSuccessor(
 	}
 
 	if !inventory.IsLogin(requested.SSH) {
-		return old, successor, term.Usagef("the ssh login %s is not in the form [USER@]HOST", wording.Quote(requested.SSH))
+		return old, successor, clierr.Usagef("the ssh login %s is not in the form [USER@]HOST", wording.Quote(requested.SSH))
 	}
 	successor.Name = cmp.Or(requested.Name, successor.Name)
 	successor.SSH = requested.SSH

@@ -14,7 +14,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 // FileName is the name of the inventory in a cluster directory.
@@ -362,7 +362,7 @@ func (p *inventoryParser) assign(a assignment) error {
 	if set == nil {
 		keys := append(slices.Collect(maps.Keys(setters)), "NODE_1", "ACCOUNT_1", "SHARE_1")
 		slices.Sort(keys)
-		if suggestion := term.DidYouMean(a.key, keys); suggestion != "" {
+		if suggestion := wording.DidYouMean(a.key, keys); suggestion != "" {
 			return p.errorf(a.line, "unknown key %s%s", a.key, suggestion)
 		}
 		return p.errorf(a.line, "unknown key %s: expected NODE_<number> or one of %s", a.key, strings.Join(keys, ", "))

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 )
 
 var shareKeyPattern = regexp.MustCompile(`^SHARE_([1-9][0-9]{0,8})$`)
@@ -38,7 +38,7 @@ func SharesNotIn(others, shares []bus.AppShare) []bus.AppShare {
 
 // WarnOfIndirectShares prints a warning for each pair of shares that would let one account's messages reach a third
 // account (see [bus.IndirectShare]), if the pair involves a newly added share. It reports whether it printed any.
-func WarnOfIndirectShares(c *term.Console, present, added []bus.AppShare) (hasWarned bool) {
+func WarnOfIndirectShares(c dialog.Reporter, present, added []bus.AppShare) (hasWarned bool) {
 	added = SharesNotIn(present, added) // ignore shares that exist already
 	for _, pair := range bus.IndirectShares(slices.Concat(present, added)) {
 		if slices.ContainsFunc(added, pair.Includes) {

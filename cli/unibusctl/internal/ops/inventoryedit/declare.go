@@ -11,9 +11,10 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/account/applimit"
 )
 
@@ -40,13 +41,13 @@ type Draft struct {
 	// KeepsAccessOf names added accounts that may get the access that is already stored for their names.
 	KeepsAccessOf []bus.AppAccount
 
-	console *term.Console
+	console dialog.Reporter
 	cluster Cluster
 }
 
 // Edit reads the inventory at path, lets edit change a draft of it, and validates the result. The returned draft's File
 // has all the changes, but is not saved, and its Edit.Changes lists them.
-func Edit(c *term.Console, cluster Cluster, path string, edit func(*Draft) error) (*Draft, error) {
+func Edit(c dialog.Reporter, cluster Cluster, path string, edit func(*Draft) error) (*Draft, error) {
 	file, err := inventory.Open(path)
 	if err != nil {
 		return nil, err
@@ -125,7 +126,7 @@ func (d *Draft) PutAccount(name bus.AppAccount, limits map[string]string) (inven
 
 	for _, key := range slices.Sorted(maps.Keys(limits)) {
 		if err := account.Set(key, limits[key]); err != nil {
-			return account, term.Usagef("--%v", err) // the error starts with the key, which is also the flag's name
+			return account, clierr.Usagef("--%v", err) // the error starts with the key, which is also the flag's name
 		}
 	}
 

@@ -7,10 +7,10 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/account/applimit"
 	"unibus.internal/internal/natsd/sys"
 )
@@ -69,7 +69,7 @@ func (l *linter) checkAppIsolation(name bus.AppAccount, block *confValue) {
 	}
 
 	if v := block.lookup("jetstream.max_bytes_required"); v.isTrue() {
-		l.addFinding(term.Warning, v.pos,
+		l.addFinding(diag.Warning, v.pos,
 			fmt.Sprintf("account %s requires max_bytes: most programs could create no stream or bucket", name.NATSAccount()), "remove it")
 	}
 }
@@ -230,7 +230,7 @@ func (l *linter) checkRemovedAccounts() {
 	}
 	slices.Sort(removed)
 	if len(removed) > 0 {
-		l.addFinding(term.Warning, at, "account "+strings.Join(removed, ", ")+" was removed: a reload closes its connections, and strands its streams",
+		l.addFinding(diag.Warning, at, "account "+strings.Join(removed, ", ")+" was removed: a reload closes its connections, and strands its streams",
 			"delete its streams first: unibusctl account show "+removed[0])
 	}
 }

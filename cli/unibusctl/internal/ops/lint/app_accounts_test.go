@@ -6,10 +6,10 @@ import (
 	"strings"
 	"testing"
 
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 const shopRows = "ACCOUNT_1='shop disk=7GB memory=128MB connections=5000' ACCOUNTS_DISK_GB=7\n"
@@ -48,7 +48,7 @@ func TestAppAccountRules(t *testing.T) {
 	} {
 		l := base.render(t)
 		l.replaceInFile(c.file, c.old, c.replacement)
-		if got := l.check(false); got.findings.Worst() != term.Critical || !strings.Contains(formatFindings(got), c.want) {
+		if got := l.check(false); got.findings.Worst() != diag.Critical || !strings.Contains(formatFindings(got), c.want) {
 			t.Errorf("no finding says %q:\n%s", c.want, formatFindings(got))
 		}
 	}
@@ -97,7 +97,7 @@ func TestRemovedAccounts(t *testing.T) {
 	next := filepath.Join(t.TempDir(), "etc")
 	render(shopRows, running)
 	render("ACCOUNTS_DISK_GB=7\n", next)
-	want := func(dir string, severity term.Severity, text string) {
+	want := func(dir string, severity diag.Severity, text string) {
 		t.Helper()
 		l := &linter{dir: dir, now: base.now}
 		if l.check(running); l.findings.Worst() != severity || !strings.Contains(formatFindings(l), text) {
@@ -111,8 +111,8 @@ func TestRemovedAccounts(t *testing.T) {
 		}
 	}
 	makeStream(".DELETED")
-	want(next, term.Warning, "account shop was removed")
+	want(next, diag.Warning, "account shop was removed")
 	makeStream("ORDERS")
-	want(next, term.Critical, "while it has streams: shop/ORDERS;")
-	want(running, term.OK, "")
+	want(next, diag.Critical, "while it has streams: shop/ORDERS;")
+	want(running, diag.OK, "")
 }

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // isEncryptionSetting reports whether this key of the jetstream block turns on encryption at rest.
@@ -38,7 +38,7 @@ func (l *linter) checkEncryption() {
 	switch {
 	case key == nil:
 	case l.isKeyInUse, isRunningWithKey, l.mayHaveEncryptedStore():
-		l.addFinding(term.Warning, key.pos, problem, "keep it while a store is encrypted with it, and run unibusctl cluster check --deep regularly")
+		l.addFinding(diag.Warning, key.pos, problem, "keep it while a store is encrypted with it, and run unibusctl cluster check --deep regularly")
 	case l.isOnNode(), l.running != nil: // the store or the running configuration shows that the key is new
 		l.addCritical(key.pos, problem, "remove it, and encrypt the disk instead")
 	default: // there is no way to tell whether the key is in use

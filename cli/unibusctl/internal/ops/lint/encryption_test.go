@@ -7,10 +7,10 @@ import (
 	"testing"
 	"testing/fstest"
 
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // A new key is refused under each of its names. One that the server runs with, or that has encrypted a store, is a warning.
@@ -25,7 +25,7 @@ func TestEncryptionKeyIsRefusedUnlessInUse(t *testing.T) {
 		}.Files())(t)
 		must(remote.Install(files, node.dir, false))(t)
 		node.appendToFile(nodeconf.JetStreamConf, setting+"\n")
-		want := func(when, against string, severity term.Severity) {
+		want := func(when, against string, severity diag.Severity) {
 			t.Helper()
 			l := &linter{dir: node.dir, now: base.now}
 			l.check(against)
@@ -38,13 +38,13 @@ func TestEncryptionKeyIsRefusedUnlessInUse(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		want("without a store", "", term.Critical)
-		want("against a server without it", plain.dir, term.Critical)
-		want("against a server with it", node.dir, term.Warning)
+		want("without a store", "", diag.Critical)
+		want("against a server without it", plain.dir, diag.Critical)
+		want("against a server with it", node.dir, diag.Warning)
 		store("meta.inf")
-		want("with a plain store", "", term.Critical)
+		want("with a plain store", "", diag.Critical)
 		store("meta.key")
-		want("with an encrypted store", "", term.Warning)
+		want("with an encrypted store", "", diag.Warning)
 
 		if !NamesEncryptionKey([]byte("jetstream {"+setting+"}")) || NamesEncryptionKey([]byte("# "+setting+"\nkey_file: x")) {
 			t.Errorf("%s is misread in a text", setting)

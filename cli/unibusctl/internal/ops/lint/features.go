@@ -3,7 +3,7 @@ package lint
 import (
 	"strings"
 
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -22,7 +22,7 @@ func (l *linter) checkFeatures() {
 	// The generated block is exempt, because earlier releases generated it without this flag.
 	isOperatorBlock := block != nil && block.pos.file != l.path(mainConf)
 	if isOperatorBlock && !block.lookup(sourcesFlag).isTrue() {
-		l.addFinding(term.Warning, block.pos,
+		l.addFinding(diag.Warning, block.pos,
 			"this "+featuresBlock+" block turns "+sourcesFlag+" off, so a stream with sources can get finished jobs again",
 			"add "+sourcesFlag+": true")
 	}
@@ -36,7 +36,7 @@ func (l *linter) checkAckFormat(block *confValue) {
 	case flag.isTrue():
 		l.addCritical(flag.pos, sys.AckFormatFlag+" is on: no job could be acknowledged, and the node would not serve", ackFormatPin)
 	case block != nil && flag == nil:
-		l.addFinding(term.Warning, block.pos,
+		l.addFinding(diag.Warning, block.pos,
 			"this "+featuresBlock+" block leaves the format of ack subjects to the server, and a later one may change it",
 			"add "+ackFormatPin)
 	}

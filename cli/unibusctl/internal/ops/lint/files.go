@@ -12,11 +12,11 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -26,7 +26,7 @@ func (l *linter) checkFiles() {
 	// The callback records errors as findings, so the walk doesn't fail.
 	_ = filepath.WalkDir(l.dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
-			l.addFinding(term.Unknown, confPos{file: path}, err.Error(), "run as a user who may read it, such as root")
+			l.addFinding(diag.Unknown, confPos{file: path}, err.Error(), "run as a user who may read it, such as root")
 			return nil
 		}
 		if mode, ok := fileMode(path); ok && mode&0o022 != 0 && d.Type()&fs.ModeSymlink == 0 {
@@ -44,13 +44,13 @@ func (l *linter) checkFiles() {
 // edits that the node may need. It does nothing if there is already a critical finding, which may concern the same
 // edit. It skips unreadable files, which checkFiles reports.
 func (l *linter) checkManualEdits() {
-	if l.findings.Worst() == term.Critical {
+	if l.findings.Worst() == diag.Critical {
 		return
 	}
 	for _, name := range nodeconf.TemplateNames() {
 		data, err := bus.ReadFile(l.path(name), bus.MaxFileSize)
 		if edited, _ := nodeconf.Edited(data); err == nil && edited {
-			l.addFinding(term.Warning, confPos{file: l.path(name)}, "was edited after it was rendered, and the next render takes that back",
+			l.addFinding(diag.Warning, confPos{file: l.path(name)}, "was edited after it was rendered, and the next render takes that back",
 				"move it to "+nodeconf.LocalConf+" or nodes.env, and render again")
 		}
 	}
@@ -60,7 +60,7 @@ func (l *linter) checkManualEdits() {
 func (l *linter) checkEnvFile(path string) {
 	data, err := bus.ReadFile(path, bus.MaxFileSize)
 	if err != nil {
-		l.addFinding(term.Unknown, confPos{file: path}, err.Error(), "run as a user who may read it, such as root")
+		l.addFinding(diag.Unknown, confPos{file: path}, err.Error(), "run as a user who may read it, such as root")
 		return
 	}
 
@@ -141,7 +141,7 @@ func (l *linter) checkSeedFile(k nodeconf.Key, at confPos, effectIfMissing strin
 		}
 		return "", false
 	case err != nil:
-		l.addFinding(term.Unknown, at, err.Error(), "run as a user who may read it, such as root")
+		l.addFinding(diag.Unknown, at, err.Error(), "run as a user who may read it, such as root")
 		return "", false
 	}
 

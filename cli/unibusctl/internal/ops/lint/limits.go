@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/diag"
 )
 
 // This file compares the server's limits with what unibus itself needs.
@@ -15,23 +15,23 @@ type minimum struct {
 	name     string
 	value    float64
 	text     string // value, as an operator would write it
-	severity term.Severity
+	severity diag.Severity
 	effect   string // of a lower value
 }
 
 func minimums() []minimum {
 	return []minimum{
 		// A chunk of a file has 128 KiB, a room's list of members up to 256 KiB, and its list of files up to 512 KiB.
-		{"max_payload", 512 << 10, "512KB", term.Critical, "the files and keys of rooms could not be stored"},
+		{"max_payload", 512 << 10, "512KB", diag.Critical, "the files and keys of rooms could not be stored"},
 		// The services ask for up to 8 MiB in one response when they read the lists of files.
-		{"max_pending", 8 << 20, "8MB", term.Critical, "the server would disconnect the services as slow consumers"},
+		{"max_pending", 8 << 20, "8MB", diag.Critical, "the server would disconnect the services as slow consumers"},
 		// The services of all three nodes may connect to one server.
-		{"max_connections", 50, "50", term.Critical, "the services and the operator could be locked out"},
-		{"max_subscriptions", 1000, "1000", term.Critical, "the services need one for each durable room, besides their own"},
+		{"max_connections", 50, "50", diag.Critical, "the services and the operator could be locked out"},
+		{"max_subscriptions", 1000, "1000", diag.Critical, "the services need one for each durable room, besides their own"},
 		// A topic has up to 16 tokens. A subscription has three more before it, and may end in a wildcard.
-		{"max_sub_tokens", 20, "20", term.Critical, "subscriptions to rooms would be refused"},
-		{"max_control_line", 4 << 10, "4KB", term.Warning, "logins with a long token and messages with a long subject may be refused"},
-		{"max_connect_line", 4 << 10, "4KB", term.Warning, "logins with a long token may be refused"},
+		{"max_sub_tokens", 20, "20", diag.Critical, "subscriptions to rooms would be refused"},
+		{"max_control_line", 4 << 10, "4KB", diag.Warning, "logins with a long token and messages with a long subject may be refused"},
+		{"max_connect_line", 4 << 10, "4KB", diag.Warning, "logins with a long token may be refused"},
 	}
 }
 
@@ -66,7 +66,7 @@ func (l *linter) checkLimits() {
 
 	controlLine := l.setting("max_control_line")
 	if size, _ := controlLine.number(); size > maxSafeControlLine {
-		l.addFinding(term.Warning, controlLine.pos,
+		l.addFinding(diag.Warning, controlLine.pos,
 			"max_control_line: "+controlLine.text+" is above 64KB: a stream would acknowledge a message with a longer subject, and store it corrupted",
 			"remove it, or write at most max_control_line: 64KB")
 	}

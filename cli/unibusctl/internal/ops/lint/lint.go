@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // mainConf is the path of the main configuration file in a node's directory.
@@ -32,7 +32,7 @@ type Options struct {
 
 // Check validates a node's configuration and returns the findings, worst first. It reads files and runs nats-server -t.
 // If it can't read or run something, it adds a finding of severity Unknown.
-func Check(ctx context.Context, o Options) term.Findings {
+func Check(ctx context.Context, o Options) diag.Findings {
 	l := &linter{dir: filepath.Clean(o.Dir), inventory: o.Inventory, now: o.Now, isKeyInUse: o.IsKeyInUse}
 	l.check(o.RunningDir)
 	l.validateWithServer(ctx, o.Server)
@@ -49,26 +49,26 @@ type linter struct {
 
 	conf     *confFile // nil until loadConfig succeeds
 	running  *linter   // the configuration that the server runs with; nil: no comparison
-	findings term.Findings
+	findings diag.Findings
 }
 
 // addFinding records a finding. It redacts secrets and drops duplicates.
-func (l *linter) addFinding(s term.Severity, at confPos, problem, fix string) {
-	f := term.Finding{File: at.file, Line: at.line, Severity: s, Problem: bus.RedactSecrets(problem), Fix: fix}
+func (l *linter) addFinding(s diag.Severity, at confPos, problem, fix string) {
+	f := diag.Finding{File: at.file, Line: at.line, Severity: s, Problem: bus.RedactSecrets(problem), Fix: fix}
 	if !slices.Contains(l.findings, f) {
 		l.findings = append(l.findings, f)
 	}
 }
 
 func (l *linter) addCritical(at confPos, problem, fix string) {
-	l.addFinding(term.Critical, at, problem, fix)
+	l.addFinding(diag.Critical, at, problem, fix)
 }
 
 // hasCriticalAt reports whether this line has a critical finding already. It lets the
 // rules report one mistake once.
 func (l *linter) hasCriticalAt(at confPos) bool {
-	return slices.ContainsFunc(l.findings, func(f term.Finding) bool {
-		return f.File == at.file && f.Line == at.line && f.Severity == term.Critical
+	return slices.ContainsFunc(l.findings, func(f diag.Finding) bool {
+		return f.File == at.file && f.Line == at.line && f.Severity == diag.Critical
 	})
 }
 
@@ -129,12 +129,12 @@ func (l *linter) loadConfig() bool {
 		l.conf = conf
 		return true
 	case !errors.As(err, &confErr):
-		l.addFinding(term.Unknown, confPos{file: l.path(mainConf)}, err.Error(), "check the directory")
+		l.addFinding(diag.Unknown, confPos{file: l.path(mainConf)}, err.Error(), "check the directory")
 	case errors.Is(err, fs.ErrNotExist):
-		l.addFinding(term.Unknown, confPos{file: confErr.pos.file}, "there is no such file",
+		l.addFinding(diag.Unknown, confPos{file: confErr.pos.file}, "there is no such file",
 			"name with --dir what unibusctl config render wrote")
 	case confErr.readErr != nil:
-		l.addFinding(term.Unknown, confErr.pos, confErr.problem, confErr.fix)
+		l.addFinding(diag.Unknown, confErr.pos, confErr.problem, confErr.fix)
 	default:
 		l.addCritical(confErr.pos, confErr.problem, confErr.fix)
 	}

@@ -10,11 +10,11 @@ import (
 
 	"github.com/nats-io/nkeys"
 
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // fixture is a rendered node, its inventory, and a clock.
@@ -174,7 +174,7 @@ func (f *fixture) publicKey(name string) string {
 type faultCase struct {
 	name         string
 	inject       func(l *fixture)
-	wantSeverity term.Severity
+	wantSeverity diag.Severity
 	wantFile     string // file of the finding, below the node's directory
 	wantText     string // substring of the finding
 }
@@ -191,7 +191,7 @@ func faultCases() []faultCase {
 			}
 		}
 	}
-	critical, warning := term.Critical, term.Warning
+	critical, warning := diag.Critical, diag.Warning
 	return []faultCase{
 		{"server_name missing", edit(nodeconf.NodeConf, "server_name: \"n1\"\n", ""), critical, mainConf, "server_name is missing"},
 		{"server_name of no node", edit(nodeconf.NodeConf, `server_name: "n1"`, `server_name: "n9"`), critical, nodeconf.NodeConf, `there is no node "n9"`},
@@ -383,11 +383,11 @@ func TestWithoutInventory(t *testing.T) {
 	for _, p := range []faultCase{
 		{"listen", func(l *fixture) {
 			l.replaceInFile(nodeconf.NodeConf, `listen: "0.0.0.0:4250"`, `listen: "198.18.0.77:4250"`)
-		}, term.Critical, nodeconf.NodeConf, "does not name"},
-		{"advertise", func(l *fixture) { l.appendToFile(nodeconf.LocalConf, "client_advertise: \"bus.acme.test:4250\"\n") }, term.Critical, nodeconf.LocalConf, "does not name"},
-		{"certificate", func(l *fixture) { l.replaceInFile(nodeconf.NodeConf, `server_name: "n1"`, `server_name: "n2"`) }, term.Critical, "tls/server.crt", "belongs to node n1"},
-		{"routes", func(l *fixture) { l.replaceInFile(nodeconf.SecretsConf, "@10.0.0.2:6250", "@10.0.0.3:6250") }, term.Critical, nodeconf.SecretsConf, "names 1 other nodes"},
-		{"itself", func(l *fixture) { l.replaceInFile(nodeconf.SecretsConf, "@10.0.0.2:6250", "@10.0.0.1:6250") }, term.Critical, nodeconf.SecretsConf, "names 1 other nodes"},
+		}, diag.Critical, nodeconf.NodeConf, "does not name"},
+		{"advertise", func(l *fixture) { l.appendToFile(nodeconf.LocalConf, "client_advertise: \"bus.acme.test:4250\"\n") }, diag.Critical, nodeconf.LocalConf, "does not name"},
+		{"certificate", func(l *fixture) { l.replaceInFile(nodeconf.NodeConf, `server_name: "n1"`, `server_name: "n2"`) }, diag.Critical, "tls/server.crt", "belongs to node n1"},
+		{"routes", func(l *fixture) { l.replaceInFile(nodeconf.SecretsConf, "@10.0.0.2:6250", "@10.0.0.3:6250") }, diag.Critical, nodeconf.SecretsConf, "names 1 other nodes"},
+		{"itself", func(l *fixture) { l.replaceInFile(nodeconf.SecretsConf, "@10.0.0.2:6250", "@10.0.0.1:6250") }, diag.Critical, nodeconf.SecretsConf, "names 1 other nodes"},
 	} {
 		t.Run(p.name, func(t *testing.T) {
 			l := base.render(t)
@@ -445,7 +445,7 @@ func TestWarnsOfDisruptiveReloads(t *testing.T) {
 			switch {
 			case c.wantText == "" && got != "":
 				t.Errorf("findings about a harmless change:\n%s", got)
-			case !strings.Contains(got, c.wantText) || (c.wantText != "" && lint.findings.Worst() != term.Warning):
+			case !strings.Contains(got, c.wantText) || (c.wantText != "" && lint.findings.Worst() != diag.Warning):
 				t.Errorf("nothing warns %q:\n%s", c.wantText, got)
 			}
 		})

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/diag"
 )
 
 // The defaults of nats-server.
@@ -20,7 +20,7 @@ func (l *linter) checkReloadFrom(runningDir string) {
 	running := &linter{dir: runningDir}
 	var err error
 	if running.conf, err = readConf(running.path(mainConf)); err != nil {
-		l.addFinding(term.Unknown, confPos{file: runningDir}, "cannot be compared: "+err.Error(),
+		l.addFinding(diag.Unknown, confPos{file: runningDir}, "cannot be compared: "+err.Error(),
 			"name with --against the directory that the server runs with")
 		return
 	}
@@ -29,28 +29,28 @@ func (l *linter) checkReloadFrom(runningDir string) {
 	// A share between accounts must not be added in the same reload as one of its accounts.
 	l.checkShareOrder()
 	if l.setting("cluster.name").string() != running.setting("cluster.name").string() {
-		l.addFinding(term.Warning, l.settingPos("cluster.name"), "cluster.name was changed: after a reload the other nodes refuse this one",
+		l.addFinding(diag.Warning, l.settingPos("cluster.name"), "cluster.name was changed: after a reload the other nodes refuse this one",
 			"keep it; a cluster gets another name only when all nodes are stopped")
 	}
 
 	if l.numberOrDefault("max_payload", defaultMaxPayload) < running.numberOrDefault("max_payload", defaultMaxPayload) {
-		l.addFinding(term.Warning, l.settingPos("max_payload"),
+		l.addFinding(diag.Warning, l.settingPos("max_payload"),
 			"max_payload was lowered: after a reload this server closes each client that sends a larger message",
 			"keep it until no client sends messages of that size")
 	}
 	if l.maxPayload() != running.maxPayload() && len(l.leafAccounts()) > 0 {
-		l.addFinding(term.Warning, l.settingPos("max_payload"),
+		l.addFinding(diag.Warning, l.settingPos("max_payload"),
 			"max_payload was changed: linked sites keep their own limit, and a message above either limit breaks a site's link",
 			"set the same max_payload in each site's link.conf, and reload the site's server")
 	}
 
 	if l.numberOrDefault("max_connections", defaultMaxConnections) < running.numberOrDefault("max_connections", defaultMaxConnections) {
-		l.addFinding(term.Warning, l.settingPos("max_connections"),
+		l.addFinding(diag.Warning, l.settingPos("max_connections"),
 			"max_connections was lowered: a reload closes the clients that are too many", "keep it above the number of clients")
 	}
 
 	if changed := l.changedAuthSettings(running); len(changed) > 0 {
-		l.addFinding(term.Warning, l.settingPos(changed[0]),
+		l.addFinding(diag.Warning, l.settingPos(changed[0]),
 			strings.Join(changed, ", ")+" changed: a reload closes the connections of all bus users on this server; they reconnect",
 			"reload one node at a time, at a quiet hour")
 	}

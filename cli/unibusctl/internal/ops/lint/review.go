@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // Change is a node's configuration that its nats-server is about to load.
@@ -29,7 +29,7 @@ type Change struct {
 type Verdict struct {
 	Rejection *bus.Error    // the first new critical finding about the server's settings, or nil
 	Warnings  []string      // about the operator's own files
-	Others    term.Findings // about keys, certificates and file modes, and checks that couldn't run
+	Others    diag.Findings // about keys, certificates and file modes, and checks that couldn't run
 
 	IsRepair  bool // the change removes a critical finding from the operator's files
 	WasBroken bool // the loaded configuration has no auth callout or has moved the store, which health checks may miss
@@ -51,20 +51,20 @@ func Review(ctx context.Context, c Change) (v Verdict) {
 
 	// Compare findings without their lines and directories, because an unrelated edit can move a setting.
 	withoutDirs := strings.NewReplacer(next.dir+string(filepath.Separator), "", filepath.Clean(c.LoadedDir)+string(filepath.Separator)+"nats", "nats")
-	hasCritical := func(l *linter, f term.Finding) bool {
-		return slices.ContainsFunc(l.findings, func(other term.Finding) bool {
-			return other.Severity == term.Critical && withoutDirs.Replace(other.File+other.Problem) == withoutDirs.Replace(f.File+f.Problem)
+	hasCritical := func(l *linter, f diag.Finding) bool {
+		return slices.ContainsFunc(l.findings, func(other diag.Finding) bool {
+			return other.Severity == diag.Critical && withoutDirs.Replace(other.File+other.Problem) == withoutDirs.Replace(f.File+f.Problem)
 		})
 	}
-	v.IsRepair = slices.ContainsFunc(loaded.findings, func(f term.Finding) bool {
-		return f.Severity == term.Critical && loaded.isInOperatorFile(f) && !hasCritical(next, f)
+	v.IsRepair = slices.ContainsFunc(loaded.findings, func(f diag.Finding) bool {
+		return f.Severity == diag.Critical && loaded.isInOperatorFile(f) && !hasCritical(next, f)
 	})
 	v.WasBroken = loaded.conf != nil && (loaded.setting(calloutPath) == nil || loaded.movedStoreDir() != nil)
 
 	// Downgrade the known findings before nats-server runs, or they would hide its errors as duplicates. A file that
 	// can't be parsed remains critical wherever nats-server would reject it too.
 	for i, f := range next.findings {
-		if f.Severity == term.Critical && next.isAboutSettings(f) && hasCritical(loaded, f) && (next.conf != nil || c.SkipsServer) {
+		if f.Severity == diag.Critical && next.isAboutSettings(f) && hasCritical(loaded, f) && (next.conf != nil || c.SkipsServer) {
 			next.findings[i] = tolerated(f)
 		}
 	}
@@ -74,7 +74,7 @@ func Review(ctx context.Context, c Change) (v Verdict) {
 
 	// nats-server -t also fails on an outdated syntax that the server itself accepts.
 	for i, f := range next.findings {
-		isOutdatedSyntax := f.Severity == term.Critical && strings.Contains(f.Problem, "invalid use of field")
+		isOutdatedSyntax := f.Severity == diag.Critical && strings.Contains(f.Problem, "invalid use of field")
 		if isOutdatedSyntax && loaded.conf != nil && hasLineOf(f, loaded.path(next.nameOf(f))) {
 			next.findings[i] = tolerated(f)
 		}
@@ -84,14 +84,14 @@ func Review(ctx context.Context, c Change) (v Verdict) {
 	for _, f := range next.findings {
 		problem := withoutDirs.Replace(f.Problem)
 		switch {
-		case f.Severity == term.Unknown || !next.isAboutSettings(f):
+		case f.Severity == diag.Unknown || !next.isAboutSettings(f):
 			v.Others = append(v.Others, f)
-		case f.Severity == term.Critical && v.Rejection == nil:
+		case f.Severity == diag.Critical && v.Rejection == nil:
 			f = next.atOperatorsAccounts(f)
 			v.Rejection = bus.E(bus.Invalid, "%s (%s)", problem, c.locate(next, f)).
-				WithHint("correct %s, and run the command again: %s", bus.ShellLiteral(c.locate(next, term.Finding{File: f.File})),
+				WithHint("correct %s, and run the command again: %s", bus.ShellLiteral(c.locate(next, diag.Finding{File: f.File})),
 					bus.ShellLiteral(next.fixFor(f)))
-		case f.Severity == term.Warning && next.isInOperatorFile(f):
+		case f.Severity == diag.Warning && next.isInOperatorFile(f):
 			v.Warnings = append(v.Warnings, fmt.Sprintf("%s (%s). To fix this: %s", problem, c.locate(next, f), f.Fix))
 		}
 	}
@@ -104,14 +104,14 @@ func Review(ctx context.Context, c Change) (v Verdict) {
 }
 
 // tolerated turns a critical finding into a warning.
-func tolerated(f term.Finding) term.Finding {
-	f.Severity = term.Warning
+func tolerated(f diag.Finding) diag.Finding {
+	f.Severity = diag.Warning
 	f.Fix += ". This is accepted only because the server already runs with it"
 	return f
 }
 
 // hasLineOf reports whether otherFile contains the line that a finding is about.
-func hasLineOf(f term.Finding, otherFile string) bool {
+func hasLineOf(f diag.Finding, otherFile string) bool {
 	readLines := func(file string) []string {
 		text, _ := bus.ReadText(file) // an unreadable file has no matching line
 		return strings.Split(string(text), "\n")
@@ -143,7 +143,7 @@ func (l *linter) checkStoreDir() {
 
 // atOperatorsAccounts moves a finding in a generated file to the operator's own accounts block, if there is one. Such a
 // block removes unibus's users, which is only noticed where the generated files refer to them.
-func (l *linter) atOperatorsAccounts(f term.Finding) term.Finding {
+func (l *linter) atOperatorsAccounts(f diag.Finding) diag.Finding {
 	if l.conf == nil || l.isInOperatorFile(f) {
 		return f
 	}
@@ -158,7 +158,7 @@ func (l *linter) atOperatorsAccounts(f term.Finding) term.Finding {
 
 // fixFor returns the fix for a critical finding. If the operator has replaced a generated block or address, the advice
 // is to remove that, because correcting it would only lead to the next finding.
-func (l *linter) fixFor(f term.Finding) string {
+func (l *linter) fixFor(f diag.Finding) string {
 	if l.conf == nil {
 		return f.Fix
 	}
@@ -177,7 +177,7 @@ func (l *linter) fixFor(f term.Finding) string {
 	for _, block := range l.conf.replaced {
 		name := nodeconf.UsualName("", block.name)
 		value := l.setting(name)
-		if value == nil || !nodeconf.IsGenerated(l.nameOf(term.Finding{File: block.oldPos.file})) || block.isGeneratedFeatureFlags(l.path(mainConf)) {
+		if value == nil || !nodeconf.IsGenerated(l.nameOf(diag.Finding{File: block.oldPos.file})) || block.isGeneratedFeatureFlags(l.path(mainConf)) {
 			continue
 		}
 		if name == "jetstream" && l.encryptionKey() != nil {
@@ -193,23 +193,23 @@ func (l *linter) fixFor(f term.Finding) string {
 }
 
 // nameOf returns the path of a finding's file within the node's directory.
-func (l *linter) nameOf(f term.Finding) string {
+func (l *linter) nameOf(f diag.Finding) string {
 	return filepath.ToSlash(strings.TrimPrefix(f.File, l.dir+string(filepath.Separator)))
 }
 
 // isAboutSettings reports whether a finding is about the text of nats-server's configuration. A finding without a line
 // is about the file's mode, except for errors from nats-server, which are assigned to the main file.
-func (l *linter) isAboutSettings(f term.Finding) bool {
+func (l *linter) isAboutSettings(f diag.Finding) bool {
 	return l.nameOf(f) == mainConf || (f.Line > 0 && filepath.Ext(f.File) != ".env")
 }
 
 // isInOperatorFile reports whether a finding is about a setting in nats.conf, local.conf or a file that they include.
-func (l *linter) isInOperatorFile(f term.Finding) bool {
+func (l *linter) isInOperatorFile(f diag.Finding) bool {
 	return l.isAboutSettings(f) && !nodeconf.IsGenerated(l.nameOf(f))
 }
 
 // locate returns the file and line that the operator must edit to fix one of l's findings.
-func (c Change) locate(l *linter, f term.Finding) string {
+func (c Change) locate(l *linter, f diag.Finding) string {
 	name := l.nameOf(f)
 	line := f.Line
 	onNode := ""

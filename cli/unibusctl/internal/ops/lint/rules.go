@@ -13,10 +13,10 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/wording"
 )
@@ -161,11 +161,11 @@ func (l *linter) checkSettings() {
 
 	for _, name := range []string{"trace", "trace_verbose"} {
 		if v := l.setting(name); v.isTrue() {
-			l.addFinding(term.Warning, v.pos, name+" writes what users say into the log", "remove it when you are done")
+			l.addFinding(diag.Warning, v.pos, name+" writes what users say into the log", "remove it when you are done")
 		}
 	}
 	if v := l.setting("trace_headers"); v.isTrue() {
-		l.addFinding(term.Warning, v.pos, "trace_headers writes the subject and headers of every message into the log", "remove it when you are done")
+		l.addFinding(diag.Warning, v.pos, "trace_headers writes the subject and headers of every message into the log", "remove it when you are done")
 	}
 }
 
@@ -643,7 +643,7 @@ func (l *linter) checkValues() {
 		if block.isGeneratedFeatureFlags(l.path(mainConf)) {
 			continue // replacing this block is the only way for an operator to add a feature flag
 		}
-		l.addFinding(term.Warning, block.newPos, fmt.Sprintf("this %s block replaces the whole one at %s:%d", block.name,
+		l.addFinding(diag.Warning, block.newPos, fmt.Sprintf("this %s block replaces the whole one at %s:%d", block.name,
 			block.oldPos.file, block.oldPos.line), "make one block of both")
 	}
 

@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -30,7 +30,7 @@ func (l *linter) validateWithServer(ctx context.Context, binary string) {
 	binary, err := FindServer(binary)
 	at := confPos{file: l.path(mainConf)}
 	if err != nil {
-		l.addFinding(term.Unknown, at, "not tried with nats-server: "+err.Error(), "--nats-server BINARY")
+		l.addFinding(diag.Unknown, at, "not tried with nats-server: "+err.Error(), "--nats-server BINARY")
 		return
 	}
 
@@ -41,7 +41,7 @@ func (l *linter) validateWithServer(ctx context.Context, binary string) {
 
 	file, remove, err := l.runnableConfig()
 	if err != nil {
-		l.addFinding(term.Unknown, at, "not tried with nats-server: "+err.Error(), "check the temporary directory")
+		l.addFinding(diag.Unknown, at, "not tried with nats-server: "+err.Error(), "check the temporary directory")
 		return
 	}
 	defer remove()
@@ -55,7 +55,7 @@ func (l *linter) validateWithServer(ctx context.Context, binary string) {
 	case errors.As(err, &exitErr):
 		l.addServerFindings(l.restorePaths(out, file))
 	default:
-		l.addFinding(term.Unknown, at, "not tried with nats-server: "+err.Error(), "--nats-server BINARY")
+		l.addFinding(diag.Unknown, at, "not tried with nats-server: "+err.Error(), "--nats-server BINARY")
 	}
 }
 
@@ -69,7 +69,7 @@ func (l *linter) validateReload(ctx context.Context, binary, file string) {
 	at := confPos{file: l.path(mainConf)}
 	runningFile, remove, err := l.running.runnableConfig()
 	if err != nil {
-		l.addFinding(term.Unknown, at, "a reload was not tried: "+err.Error(), "check the temporary directory")
+		l.addFinding(diag.Unknown, at, "a reload was not tried: "+err.Error(), "check the temporary directory")
 		return
 	}
 	defer remove()
@@ -81,10 +81,10 @@ func (l *linter) validateReload(ctx context.Context, binary, file string) {
 	case err == nil:
 	case errors.As(err, &exitErr) && exitErr.ExitCode() == exitNeedsRestart:
 		reason, _, _ := strings.Cut(firstLine, ": old=") // the old and new values may be secrets
-		l.addFinding(term.Warning, at, fmt.Sprintf("the server would refuse a reload: %s", reason),
+		l.addFinding(diag.Warning, at, fmt.Sprintf("the server would refuse a reload: %s", reason),
 			"restart the nodes one at a time: unibusctl cluster rollout restart")
 	default:
-		l.addFinding(term.Unknown, at, "a reload was not tried: "+cmp.Or(firstLine, err.Error()), "check the directory of --against by itself")
+		l.addFinding(diag.Unknown, at, "a reload was not tried: "+cmp.Or(firstLine, err.Error()), "check the directory of --against by itself")
 	}
 }
 
@@ -142,7 +142,7 @@ func (l *linter) checkServerVersion(ctx context.Context, binary string) {
 	out, err := runServer(ctx, binary, "--version")
 	m := regexp.MustCompile(`nats-server: v(\S+)`).FindStringSubmatch(out)
 	if err != nil || m == nil {
-		l.addFinding(term.Unknown, at, "does not tell its version", "--nats-server BINARY")
+		l.addFinding(diag.Unknown, at, "does not tell its version", "--nats-server BINARY")
 		return
 	}
 
@@ -167,7 +167,7 @@ func (l *linter) addServerFindings(out string) {
 			problem = m[3]
 		}
 
-		mayBeDuplicate := at.line == 0 && l.findings.Worst() == term.Critical
+		mayBeDuplicate := at.line == 0 && l.findings.Worst() == diag.Critical
 		if problem == "" || l.hasCriticalAt(at) || mayBeDuplicate {
 			continue
 		}

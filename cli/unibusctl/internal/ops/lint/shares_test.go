@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 const (
@@ -18,9 +18,9 @@ SHARE_3="from=shop to=stats consumer=ORDERS/to-stats"
 `
 )
 
-func hasCritical(findings term.Findings, text string) bool {
+func hasCritical(findings diag.Findings, text string) bool {
 	for _, f := range findings {
-		if f.Severity == term.Critical && strings.Contains(f.Problem, text) {
+		if f.Severity == diag.Critical && strings.Contains(f.Problem, text) {
 			return true
 		}
 	}

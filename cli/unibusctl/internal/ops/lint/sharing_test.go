@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // Each export, import and mapping that unibus has not rendered is critical, in any account and in any spelling.
@@ -97,9 +97,9 @@ func TestHandMadeSharing(t *testing.T) {
 	}
 }
 
-func hasUnrendered(findings term.Findings, text string) bool {
+func hasUnrendered(findings diag.Findings, text string) bool {
 	for _, f := range findings {
-		isUnrendered := f.Severity == term.Critical && strings.Contains(f.Problem, "has not rendered")
+		isUnrendered := f.Severity == diag.Critical && strings.Contains(f.Problem, "has not rendered")
 		if isUnrendered && f.File != "" && strings.Contains(f.String(), text) {
 			return true
 		}

@@ -11,11 +11,11 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -86,7 +86,7 @@ func (c *Cluster) reloadAccounts(ctx context.Context) error {
 		}
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.Timeout, reloadTimeout))
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.Invoked().Timeout, reloadTimeout))
 	defer cancel()
 	for _, n := range running {
 		monitor, err := monitorOf(n)
@@ -103,7 +103,7 @@ func (c *Cluster) reloadAccounts(ctx context.Context) error {
 			return err
 		})
 		if err != nil {
-			return &term.OutcomeError{Err: bus.E(bus.Unavailable, "the inventory was changed, but nats-server on node %s has not loaded "+
+			return &clierr.OutcomeError{Err: bus.E(bus.Unavailable, "the inventory was changed, but nats-server on node %s has not loaded "+
 				"the new configuration: %w", n.Name, err).
 				WithHint("%s, which restarts what has changed", c.WithDir("unibusctl local up"))}
 		}

@@ -8,8 +8,8 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/localfile"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -49,7 +49,7 @@ func (c *Cluster) bootstrap(ctx context.Context, noAdmin bool) (wasEmpty bool, l
 	// Retry while the cluster is unavailable, because a busy host may miss the short timeout of one attempt. The
 	// outcome is in err.
 	_ = poll(ctx, func() error {
-		if err = attempt(); term.ExitCode(err) == term.ExitUnavailable {
+		if err = attempt(); clierr.ExitCode(err) == clierr.ExitUnavailable {
 			return err
 		}
 		return nil

@@ -10,10 +10,11 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -51,7 +52,7 @@ type Cluster struct {
 
 // Open returns the local cluster in o.Dir, or in the default directory. The cluster need not exist yet, and nothing is
 // changed on disk.
-func Open(console *term.Console, o Options) (c *Cluster, err error) {
+func Open(console dialog.Console, o Options) (c *Cluster, err error) {
 	if runtime.GOOS != "linux" {
 		return nil, bus.E(bus.Invalid, "nodes run only on Linux, but this computer runs %s. "+
 			"Run the cluster in a container or on another machine, and join it from here",
@@ -62,7 +63,7 @@ func Open(console *term.Console, o Options) (c *Cluster, err error) {
 		o.Dir = defaultDir(console.Getenv)
 	}
 	if o.Dir == "" {
-		return nil, term.Usagef("the cluster needs a directory: set --dir DIR, or HOME")
+		return nil, clierr.Usagef("the cluster needs a directory: set --dir DIR, or HOME")
 	}
 	if o.Dir, err = filepath.Abs(o.Dir); err != nil {
 		return nil, err

@@ -115,7 +115,7 @@ func (c *Cluster) checkLevelAfterStart(ctx context.Context) error {
 
 // waitForMetadata waits until every running server knows the cluster's streams.
 func (c *Cluster) waitForMetadata(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.Timeout, healthyTimeout))
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.Invoked().Timeout, healthyTimeout))
 	defer cancel()
 	return poll(ctx, func() error {
 		for _, n := range c.runningServers() {

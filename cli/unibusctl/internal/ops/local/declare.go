@@ -8,10 +8,10 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
 	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // Change lets edit modify a draft of the inventory, asks for any confirmations that are needed, and applies the result.
@@ -25,11 +25,11 @@ func (c *Cluster) Change(ctx context.Context, edit func(*inventoryedit.Draft) er
 			return err
 		}
 
-		c.Heading = c.Inventory.Heading()
+		c.Invoked().Heading = c.Inventory.Heading()
 
 		// Release the cluster's lock while waiting for the operator to answer a question.
-		c.AroundQuestion = func(ask func() error) error { return c.askUnlocked(ctx, ask) }
-		defer func() { c.AroundQuestion = nil }()
+		c.Invoked().AroundQuestion = func(ask func() error) error { return c.askUnlocked(ctx, ask) }
+		defer func() { c.Invoked().AroundQuestion = nil }()
 
 		c.warnOfEditedShares()
 		draft, err := inventoryedit.Edit(c.Console, c, c.Inventory.Path, edit)
@@ -89,9 +89,9 @@ func (c *Cluster) Loaded(ctx context.Context) (loaded inventory.AccountRows, err
 // inventoryedit.Cluster.
 func (c *Cluster) Command(words string) bus.ShellLiteral {
 	if c.IsInUse {
-		return bus.ShellLiteral(term.Program + " " + words)
+		return bus.ShellLiteral(dialog.Program + " " + words)
 	}
-	return bus.ShellLiteral(term.Program + " " + words + bus.Command(" --inventory %s", c.InventoryFile()))
+	return bus.ShellLiteral(dialog.Program + " " + words + bus.Command(" --inventory %s", c.InventoryFile()))
 }
 
 // confirmRemovals asks for confirmation of each share and account that the edited inventory d removes. It returns an

@@ -14,17 +14,17 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // Directory holds the files of a local cluster, and its inventory. It knows nothing about the running processes.
 type Directory struct {
-	*term.Console
+	dialog.Console
 	Options
 
 	Inventory *inventory.Inventory // nil until the first start

@@ -100,7 +100,7 @@ func (c *Cluster) Status(ctx context.Context) (Status, error) {
 // server that its own node has stopped. Meanwhile it starts any services that were left for this process to start. It
 // holds the cluster's lock only while it inspects the processes.
 func (c *Cluster) waitHealthy(ctx context.Context) error {
-	timeout := cmp.Or(c.Timeout, healthyTimeout)
+	timeout := cmp.Or(c.Invoked().Timeout, healthyTimeout)
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("the cluster is still not healthy after %s", timeout))
 	defer cancel()
 
@@ -120,7 +120,7 @@ func (c *Cluster) waitHealthy(ctx context.Context) error {
 		}
 
 		// Once the wait gets long, say what it is for, whenever that changes.
-		showsReasons := c.Verbose || c.Now().Sub(began) > quietWait
+		showsReasons := c.Invoked().Verbose || c.Now().Sub(began) > quietWait
 		if showsReasons && err != nil && err.Error() != lastReported && ctx.Err() == nil {
 			lastReported = err.Error()
 			c.Infof("waiting for %s", lastReported)

@@ -6,14 +6,14 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // Find returns the local cluster in dir. It returns nil if dir holds no readable cluster, or if any of its nodes has
 // moved to another host.
-func Find(console *term.Console, dir string) *Cluster {
+func Find(console dialog.Console, dir string) *Cluster {
 	if dir == "" || !localfile.Exists(filepath.Join(dir, stateFile)) {
 		return nil
 	}

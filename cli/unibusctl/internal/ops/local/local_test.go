@@ -30,7 +30,7 @@ func must(t *testing.T, err error) {
 // configuredCluster returns a cluster with keys and configuration, but without processes.
 func configuredCluster(t *testing.T) *Cluster {
 	t.Helper()
-	console := &term.Console{Err: term.NewScreen(io.Discard), Now: time.Now, Getenv: func(string) string { return "" }}
+	console := &term.Console{Err: term.NewScreen(io.Discard), Clock: time.Now, Env: func(string) string { return "" }}
 	c, err := Open(console, Options{Dir: t.TempDir(), Rand: rand.Reader})
 	must(t, err)
 	must(t, c.saveOptionsAndConfigure(t.Context(), UpOptions{}))
@@ -97,14 +97,14 @@ func TestCertificatesAreRenewed(t *testing.T) {
 		days      int
 		isRenewed bool
 	}{{300, false}, {380, true}} {
-		c.Now = func() time.Time { return time.Now().AddDate(0, 0, tt.days) }
+		c.Console.(*term.Console).Clock = func() time.Time { return time.Now().AddDate(0, 0, tt.days) }
 		must(t, c.renewCertificates())
 		if isRenewed := !bytes.Equal(read(), first); isRenewed != tt.isRenewed {
 			t.Errorf("after %d days: renewed is %t", tt.days, isRenewed)
 		}
 	}
 	second := read()
-	c.Now = func() time.Time { return time.Now().AddDate(3, 0, 0) }
+	c.Console.(*term.Console).Clock = func() time.Time { return time.Now().AddDate(3, 0, 0) }
 	must(t, c.Configure(t.Context()))
 	if bytes.Equal(read(), second) {
 		t.Error("up keeps an expired certificate")
@@ -124,7 +124,7 @@ func TestRenewalLoadsNoEditedLocalConf(t *testing.T) {
 	must(t, os.WriteFile(c.localConfFile("n2"), []byte("allow_non_tls: true\n"), 0o600))
 	must(t, c.renewCertificates()) // nothing is due yet
 
-	c.Now = func() time.Time { return time.Now().AddDate(0, 0, 380) }
+	c.Console.(*term.Console).Clock = func() time.Time { return time.Now().AddDate(0, 0, 380) }
 	for range 2 { // the renewal stays due
 		if err := c.renewCertificates(); err == nil || !strings.Contains(err.Error(), "n2 expire soon, but were not renewed") {
 			t.Errorf("got %v, want a refusal for n2", err)

@@ -55,7 +55,7 @@ func (c *Cluster) waitForServerStart(ctx context.Context, node string) error {
 		return err
 	}
 
-	timeout := cmp.Or(c.Timeout, healthyTimeout)
+	timeout := cmp.Or(c.Invoked().Timeout, healthyTimeout)
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("nats-server of %s has not started within %s", node, timeout))
 	defer cancel()
 

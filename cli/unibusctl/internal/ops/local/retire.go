@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -25,7 +25,7 @@ func (c *Cluster) Retire(ctx context.Context, node, row string) error {
 
 		i := slices.IndexFunc(c.Inventory.Nodes, func(n inventory.Node) bool { return n.Name == node })
 		if i < 0 || !strings.HasPrefix(row, node+" ssh=") {
-			return term.Usagef("%s is not a valid inventory row for the node that replaces %s", wording.Quote(row), wording.Quote(node))
+			return clierr.Usagef("%s is not a valid inventory row for the node that replaces %s", wording.Quote(row), wording.Quote(node))
 		}
 
 		// The remaining servers reload together below, so one bad setting could stop them all.

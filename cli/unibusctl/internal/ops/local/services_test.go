@@ -58,7 +58,7 @@ func TestStartIsSavedBeforeOutput(t *testing.T) {
 	c := configuredCluster(t)
 	useScript(t, c, "exit 0")
 	lines := 0
-	c.Err = term.NewScreen(writerFunc(func(line []byte) {
+	c.Console.(*term.Console).Err = term.NewScreen(writerFunc(func(line []byte) {
 		lines++
 		var saved state
 		if err := c.readJSON(stateFile, &saved); err != nil || saved.Processes["n1/membership"].PID == 0 {

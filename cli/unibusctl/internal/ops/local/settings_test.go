@@ -42,7 +42,7 @@ func TestLinesOfSettings(t *testing.T) {
 func TestDoubtfulSettingsAreNamed(t *testing.T) {
 	c := configuredCluster(t)
 	var stderr strings.Builder
-	c.Err = term.NewScreen(&stderr)
+	c.Console.(*term.Console).Err = term.NewScreen(&stderr)
 	must(t, c.writeFile("authcallout.env", []byte("UNIBUS_USER_TTL=1h # short\nGOMEMLIMIT=1GiB\n")))
 	must(t, c.writeFile("membership.env", []byte(`UNIBUS_MAX_WEBSOCKET=0
 UNIBUS_USER_TTL=1h
@@ -82,7 +82,7 @@ func TestProxyIsPassedOn(t *testing.T) {
 	c := configuredCluster(t)
 	useScript(t, c, "exit 0")
 	caller := map[string]string{"HTTPS_PROXY": "http://proxy:3128", "no_proxy": "n1", "SSL_CERT_FILE": "/ca", "UNIBUS_RATE_KEY": "1:1"}
-	c.Getenv = func(name string) string { return caller[name] }
+	c.Console.(*term.Console).Env = func(name string) string { return caller[name] }
 	must(t, c.writeFile("membership.env", []byte("SSL_CERT_FILE=/own\n")))
 	cmd, err := c.serviceCommand("n1", Membership)
 	must(t, err)

@@ -14,7 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 // Store is the JetStream store of one node, together with the checks that decide whether its server may run.
@@ -157,7 +157,7 @@ func (s Store) Verify(ctx context.Context, args ...string) error {
 			return s.cluster.PrintText("done true\nunchecked it runs an earlier release\n")
 		}
 		if err != nil {
-			return fmt.Errorf("cannot verify the store: %w: %s", err, term.OneLine(problems.String()))
+			return fmt.Errorf("cannot verify the store: %w: %s", err, wording.OneLine(problems.String()))
 		}
 		return s.cluster.PrintText(string(outcome))
 	})

@@ -9,7 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/backup/backuplogin"
 	"unibus.internal/internal/natsd/sys"
 )
@@ -27,7 +27,7 @@ func (r Reach) DialForBackup(ctx context.Context, seedFile string, account bus.A
 	var wasRejected, hitConnectionLimit atomic.Bool
 	nc, err := r.dialFirst(ctx, func(url string, timeout time.Duration) (*nats.Conn, error) {
 		nc, err := backuplogin.Connect(sys.ConnectOptions{
-			URL: url, SeedFile: seedFile, CAFile: r.CA, Name: term.Program + " backup", Timeout: timeout, Options: options,
+			URL: url, SeedFile: seedFile, CAFile: r.CA, Name: dialog.Program + " backup", Timeout: timeout, Options: options,
 		}, account)
 		switch {
 		case errors.Is(err, nats.ErrAuthorization):

@@ -17,8 +17,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/natsinfo"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -61,9 +62,9 @@ func (r Reach) ForInventory(inv *inventory.Inventory) Reach {
 // requireCA returns a usage error if no CA is set.
 func (r Reach) requireCA() error {
 	if r.CA == "" {
-		return &term.UsageError{
+		return &clierr.UsageError{
 			Problem: "cannot verify the servers, because the CA is not known: set --ca FILE or UNIBUS_CA",
-			Next:    "unibusctl env", Kind: term.MissingProfile,
+			Next:    "unibusctl env", Kind: clierr.MissingProfile,
 		}
 	}
 	return nil
@@ -107,7 +108,7 @@ func (r Reach) DialSysAt(ctx context.Context, node string) (*nats.Conn, error) {
 
 func (r Reach) dialOne(url, seed, inbox string, timeout time.Duration) (*nats.Conn, error) {
 	return sys.Connect(sys.ConnectOptions{
-		URL: url, SeedFile: seed, CAFile: r.CA, Name: term.Program, Inbox: inbox, Timeout: timeout, Pings: r.Pings, Once: true,
+		URL: url, SeedFile: seed, CAFile: r.CA, Name: dialog.Program, Inbox: inbox, Timeout: timeout, Pings: r.Pings, Once: true,
 	})
 }
 

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/health/condition"
 	"unibus.internal/internal/health/healthz"
 	"unibus.internal/internal/natsd/stream"
@@ -62,16 +62,16 @@ const (
 )
 
 // Severity returns how bad the state is.
-func (s ClusterState) Severity() term.Severity {
+func (s ClusterState) Severity() diag.Severity {
 	switch s {
 	case NoAnswer:
-		return term.Unknown
+		return diag.Unknown
 	case LinkFails, NodeMissing, HasWarnings:
-		return term.Warning
+		return diag.Warning
 	case Healthy:
-		return term.OK
+		return diag.OK
 	default:
-		return term.Critical
+		return diag.Critical
 	}
 }
 
@@ -194,7 +194,7 @@ func hasCode(problems []Problem, code bus.FaultCode) bool {
 // EvaluateHealth checks only what the readiness check and `cluster wait` wait for: that the queried nodes are ready,
 // and that the streams are current and accept writes. It ignores warnings, because a warning must not block the rollout
 // that would fix it.
-func EvaluateHealth(health []Health, streams []StreamHealth, writes map[string]error) term.CheckResult {
+func EvaluateHealth(health []Health, streams []StreamHealth, writes map[string]error) diag.CheckResult {
 	return assessReadiness(health, streams, writes).Check()
 }
 

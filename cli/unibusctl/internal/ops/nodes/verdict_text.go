@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/wording"
 )
@@ -79,7 +79,7 @@ func (v Verdict) DescribeReady() string {
 
 // Check condenses the verdict into a Nagios exit code and a one-line status. The line has three sections: a headline
 // about the state of the cluster, the problems that the headline doesn't cover, and the advisories.
-func (v Verdict) Check() term.CheckResult {
+func (v Verdict) Check() diag.CheckResult {
 	brokenStreams := v.ProblemsOf(ProblemBrokenStream)
 
 	// toList holds the problems that follow the headline. Most headlines name each missing node with its first problem,
@@ -121,7 +121,7 @@ func (v Verdict) Check() term.CheckResult {
 	}
 
 	severity := v.State.Severity()
-	return term.NewCheckResult(severity, fmt.Sprintf("%s: %s", strings.ToUpper(severity.String()), strings.Join(parts, "; ")))
+	return diag.NewCheckResult(severity, fmt.Sprintf("%s: %s", strings.ToUpper(severity.String()), strings.Join(parts, "; ")))
 }
 
 // additionalProblems returns the problems that a status line lists after its headline: those of the links between

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/control/admin"
 )
 
@@ -25,7 +25,7 @@ const (
 // Log writes changes to nodes to the audit log. It opens a new connection for each write, because the servers may
 // restart in between.
 type Log struct {
-	Console *term.Console
+	Console dialog.Session
 	Reach   nodes.Reach
 	Open    func(context.Context, nodes.Reach) (*admin.Live, error)
 	Key     func() (bus.UserKey, error) // returns the public key of the operator's identity

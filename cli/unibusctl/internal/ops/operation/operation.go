@@ -8,8 +8,8 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // Operation describes one command's change to the nodes.
@@ -57,7 +57,7 @@ func (p Plan) covers(other Plan) bool {
 // Run carries out an operation: it locks the nodes, makes the plan, asks for confirmation if needed, and acts. It
 // returns a bus.Unavailable error if another command holds the lock, and a bus.Conflict error if the plan changed while
 // it waited for confirmation. An unresponsive node isn't locked, so that it can be repaired or replaced.
-func Run(ctx context.Context, c *term.Console, op Operation) error {
+func Run(ctx context.Context, c dialog.Session, op Operation) error {
 	c.PrintHeading()
 	if op.OnlyPlans {
 		_, err := op.makePlan(ctx, nil)
@@ -79,7 +79,7 @@ func Run(ctx context.Context, c *term.Console, op Operation) error {
 
 // attempt locks the nodes, makes the plan and carries it out. If the plan still needs confirmation, attempt returns it
 // instead. confirmed is the plan that the operator has already agreed to, or nil on the first attempt.
-func (op Operation) attempt(ctx context.Context, c *term.Console, confirmed *Plan) (unconfirmed *Plan, err error) {
+func (op Operation) attempt(ctx context.Context, c dialog.Session, confirmed *Plan) (unconfirmed *Plan, err error) {
 	ctx, lock, unlock, err := remote.TakeLock(ctx, c, op.Hosts) //nolint:forbidigo // this is its one caller
 	if err != nil {
 		return nil, err
@@ -96,7 +96,7 @@ func (op Operation) attempt(ctx context.Context, c *term.Console, confirmed *Pla
 	if plan.Act == nil {
 		return nil, op.actWithNote(ctx, c, plan, func(context.Context) error { return nil })
 	}
-	if confirmed == nil && plan.Question != "" && !c.Yes {
+	if confirmed == nil && plan.Question != "" && !c.Invoked().Yes {
 		return &plan, nil
 	}
 

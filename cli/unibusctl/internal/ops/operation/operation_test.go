@@ -31,7 +31,7 @@ func TestWhenAnOperationActs(t *testing.T) {
 		"no repair":        {func(p *Plan) { p.NeedsAudit = true }, "audit log cannot be written"},
 	} {
 		var stderr strings.Builder
-		console := &term.Console{Now: time.Now, Err: term.NewScreen(&stderr)}
+		console := &term.Console{Clock: time.Now, Err: term.NewScreen(&stderr)}
 		noQuorum := func(context.Context, nodes.Reach) (*admin.Live, error) {
 			return nil, bus.E(bus.Unavailable, "no quorum")
 		}

@@ -14,8 +14,10 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/localfile"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 // UnfinishedPrefix is the name prefix of the files that a command keeps in the cluster directory until it has finished.
@@ -42,7 +44,7 @@ func (n Note) save() {
 
 // Command returns the shell command that runs the noted command again.
 func (n Note) Command() string {
-	command := bus.Command(term.Program+" %s", n.Args)
+	command := bus.Command(dialog.Program+" %s", n.Args)
 	if n.Dir == "" || localfile.IsSameFile(n.Dir, ".") {
 		return command
 	}
@@ -77,10 +79,10 @@ type outerNoteKey struct{}
 // actWithNote runs act, which applies plan, and leaves a reminder in case it doesn't finish. The reminder is a Note
 // file next to the inventory, which tells the operator to run the command again. It is written before act starts, and
 // removed when act succeeds.
-func (op Operation) actWithNote(ctx context.Context, c *term.Console, plan Plan, act func(context.Context) error) error {
+func (op Operation) actWithNote(ctx context.Context, c dialog.Session, plan Plan, act func(context.Context) error) error {
 	// A note needs an inventory to sit next to, and an action to be about. An operation that runs inside another one is
 	// covered by the outer note.
-	if c.InventoryPath == "" || op.Action == "" || ctx.Value(outerNoteKey{}) != nil {
+	if c.Invoked().InventoryPath == "" || op.Action == "" || ctx.Value(outerNoteKey{}) != nil {
 		return act(ctx)
 	}
 
@@ -90,20 +92,20 @@ func (op Operation) actWithNote(ctx context.Context, c *term.Console, plan Plan,
 
 	// The file's name is a hash of the command without its flags (c.Args), so running it again reuses the same note.
 	// The note itself has the whole command line (c.Argv), for the operator to repeat.
-	id := sha256.Sum256(fmt.Appendf(nil, "%s %s %q", action, c.Command, c.Args))
-	note := Note{Action: action, Args: c.Argv, Began: c.Now()}
-	note.Path = filepath.Join(filepath.Dir(c.InventoryPath), fmt.Sprintf("%s%x", notePrefix(c.InventoryPath), id[:4]))
+	id := sha256.Sum256(fmt.Appendf(nil, "%s %s %q", action, c.Invoked().Command, c.Invoked().Args))
+	note := Note{Action: action, Args: c.Invoked().Argv, Began: c.Now()}
+	note.Path = filepath.Join(filepath.Dir(c.Invoked().InventoryPath), fmt.Sprintf("%s%x", notePrefix(c.Invoked().InventoryPath), id[:4]))
 	note.Dir, _ = os.Getwd() // if this fails, the reminder only lacks its cd
 	note.save()
 
 	if err := act(context.WithValue(ctx, outerNoteKey{}, true)); err != nil {
 		if bus.CodeOf(err) == bus.Invalid {
-			note.Mistake = term.OneLine(bus.RedactSecrets(err.Error()))
+			note.Mistake = wording.OneLine(bus.RedactSecrets(err.Error()))
 			note.save()
 		}
 
 		// After Ctrl-C, say how to continue, unless the error already describes the outcome.
-		if outcome := new(term.OutcomeError); errors.Is(ctx.Err(), context.Canceled) && !errors.As(err, &outcome) {
+		if outcome := new(clierr.OutcomeError); errors.Is(ctx.Err(), context.Canceled) && !errors.As(err, &outcome) {
 			c.Infof("The change is not finished. To continue, run the command again: %s", note.Command())
 		}
 		return err
@@ -111,7 +113,7 @@ func (op Operation) actWithNote(ctx context.Context, c *term.Console, plan Plan,
 
 	// Remove this note. This run may also have completed the work of earlier, interrupted commands (op.Finishes).
 	// Remove their notes too, provided that the change went to every node.
-	for _, other := range Unfinished(c.InventoryPath) {
+	for _, other := range Unfinished(c.Invoked().InventoryPath) {
 		if other.Path == note.Path || (!plan.SkipsDownNode && slices.Contains(op.Finishes, other.Action)) {
 			_ = os.Remove(other.Path) // a note that stays only causes a needless reminder
 		}

@@ -21,7 +21,7 @@ func TestUnfinishedCommandsAreNoted(t *testing.T) {
 		now = now.Add(time.Second)
 		words := strings.Fields(line)
 		console := &term.Console{
-			Now: func() time.Time { return now }, Err: term.NewScreen(io.Discard),
+			Clock: func() time.Time { return now }, Err: term.NewScreen(io.Discard),
 			InventoryPath: inventory, Command: strings.Join(words[:2], " "), Args: words[2:], Argv: words,
 		}
 		op.Plan = func(context.Context) (Plan, error) { return plan, nil }

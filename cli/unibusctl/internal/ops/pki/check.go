@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // Remaining lifetimes below which a certificate's expiry is reported as a warning or as critical.
@@ -27,7 +27,7 @@ const (
 // Report is the result of checking PKI files: the number of files checked and the problems found.
 type Report struct {
 	Files    int
-	Findings term.Findings
+	Findings diag.Findings
 }
 
 // checker checks the files of a PKI and collects the findings. It changes nothing. The
@@ -48,18 +48,18 @@ type checker struct {
 	Report
 }
 
-func (c *checker) addFinding(s term.Severity, file, problem, fix string) {
-	c.Findings = append(c.Findings, term.Finding{File: file, Problem: problem, Fix: fix, Severity: s})
+func (c *checker) addFinding(s diag.Severity, file, problem, fix string) {
+	c.Findings = append(c.Findings, diag.Finding{File: file, Problem: problem, Fix: fix, Severity: s})
 }
 
 func (c *checker) addCritical(file, problem, fix string) {
-	c.addFinding(term.Critical, file, problem, fix)
+	c.addFinding(diag.Critical, file, problem, fix)
 }
 
 // firstCritical returns the first critical finding, or nil.
-func (c *checker) firstCritical() *term.Finding {
+func (c *checker) firstCritical() *diag.Finding {
 	for i, f := range c.Findings {
-		if f.Severity == term.Critical {
+		if f.Severity == diag.Critical {
 			return &c.Findings[i]
 		}
 	}
@@ -322,25 +322,25 @@ func isSignedByAny(cert *x509.Certificate, trust []*x509.Certificate) bool {
 }
 
 func (c *checker) checkValidity(path string, cert *x509.Certificate, fix string) {
-	if s, problem := validityStatus(cert, c.now); s != term.OK {
+	if s, problem := validityStatus(cert, c.now); s != diag.OK {
 		c.addFinding(s, path, problem, fix)
 	}
 }
 
 // validityStatus checks cert's validity period against now, and returns the severity and a description of any problem.
-func validityStatus(cert *x509.Certificate, now time.Time) (term.Severity, string) {
+func validityStatus(cert *x509.Certificate, now time.Time) (diag.Severity, string) {
 	left := cert.NotAfter.Sub(now)
 	switch {
 	case now.Before(cert.NotBefore):
-		return term.Critical, "is not valid before " + cert.NotBefore.UTC().Format(time.RFC3339)
+		return diag.Critical, "is not valid before " + cert.NotBefore.UTC().Format(time.RFC3339)
 	case left <= 0:
-		return term.Critical, "has expired on " + cert.NotAfter.UTC().Format(time.RFC3339)
+		return diag.Critical, "has expired on " + cert.NotAfter.UTC().Format(time.RFC3339)
 	case left < expiryCriticalThreshold:
-		return term.Critical, "expires in " + formatDays(left)
+		return diag.Critical, "expires in " + formatDays(left)
 	case left < expiryWarningThreshold:
-		return term.Warning, "expires in " + formatDays(left)
+		return diag.Warning, "expires in " + formatDays(left)
 	}
-	return term.OK, ""
+	return diag.OK, ""
 }
 
 // formatDays formats a duration in days, or in hours below two days.
@@ -377,7 +377,7 @@ func (c *checker) checkDirMode(path string) {
 	case info.Mode()&0o022 != 0:
 		c.addCritical(path, "is writable by others", bus.Command("chmod 700 %s", path))
 	case !c.onNode && info.Mode()&0o077 != 0:
-		c.addFinding(term.Warning, path, "is open to others", bus.Command("chmod 700 %s", path))
+		c.addFinding(diag.Warning, path, "is open to others", bus.Command("chmod 700 %s", path))
 	}
 }
 
@@ -387,7 +387,7 @@ func (c *checker) checkUnknownNodes(known []inventory.Node) {
 	for _, name := range c.dir.Nodes() {
 		if !slices.ContainsFunc(known, func(n inventory.Node) bool { return n.Name == name }) {
 			dir := string(c.dir.Node(name))
-			c.addFinding(term.Warning, dir, "belongs to no node of "+c.inventory, bus.Command("rm -r %s", dir))
+			c.addFinding(diag.Warning, dir, "belongs to no node of "+c.inventory, bus.Command("rm -r %s", dir))
 		}
 	}
 }
@@ -428,7 +428,7 @@ func Verify(dir Dir, inv *inventory.Inventory, now time.Time) Report {
 }
 
 // VerifyCAs checks only the two CAs in dir, and returns the findings.
-func VerifyCAs(dir Dir, inventory string, now time.Time) term.Findings {
+func VerifyCAs(dir Dir, inventory string, now time.Time) diag.Findings {
 	check := &checker{dir: dir, now: now, inventory: inventory, warnsOfCAExpiry: true}
 	check.checkCAs()
 	return check.Findings

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // Init creates the client CA and the cluster CA in d. If importedClientCA is not nil, that existing CA becomes the
@@ -149,7 +149,7 @@ type IssueResult struct {
 // Issue creates the certificates of the given nodes. It keeps existing certificates that are still correct, and returns any
 // warnings about them. If an existing certificate is incorrect, it returns an error before writing any file. With force it
 // replaces all certificates.
-func (d Dir) Issue(issuer Issuer, inventory string, nodes []inventory.Node, force bool) (results []IssueResult, warnings term.Findings, err error) {
+func (d Dir) Issue(issuer Issuer, inventory string, nodes []inventory.Node, force bool) (results []IssueResult, warnings diag.Findings, err error) {
 	cas, err := d.Signers(issuer.Now)
 	if err != nil {
 		return nil, nil, err

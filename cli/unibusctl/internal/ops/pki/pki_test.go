@@ -18,8 +18,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 var testStartTime = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
@@ -547,7 +547,7 @@ func TestVerifyOnANode(t *testing.T) {
 		}
 	}
 	for _, r := range CertStatuses(Dir(dir), nil, f.now) {
-		if r.Severity != term.OK {
+		if r.Severity != diag.OK {
 			t.Errorf("%s: %s", r.Source, r.Note)
 		}
 	}

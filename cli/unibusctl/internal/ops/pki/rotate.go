@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // The stages of a key or CA rotation, in order: trust the new one, switch to it, and stop trusting the old one.
@@ -349,5 +349,5 @@ func (d Dir) NeedsRenewal(now time.Time, inventory string, n inventory.Node, rol
 	check := &checker{dir: d, inventory: inventory, trustedCAs: trustedCerts(cas)}
 	severity, _ := validityStatus(cert, now)
 	key, err := readKey(d.Node(n.Name).Key(role))
-	return severity != term.OK || len(check.leafProblems(cert, role, n)) > 0 || err != nil || !samePublicKey(cert.PublicKey, key.Public())
+	return severity != diag.OK || len(check.leafProblems(cert, role, n)) > 0 || err != nil || !samePublicKey(cert.PublicKey, key.Public())
 }

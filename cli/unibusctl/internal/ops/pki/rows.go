@@ -12,9 +12,9 @@ import (
 	"strings"
 	"time"
 
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -27,7 +27,7 @@ type CertStatus struct {
 	Serial     string        `json:"serial"`
 	Expires    time.Time     `json:"expires,omitzero"`
 	Days       int           `json:"days_left"`
-	Severity   term.Severity `json:"status"`
+	Severity   diag.Severity `json:"status"`
 	TrustedCAs []string      `json:"trusts,omitempty" doc:"For a route port, the CAs that it accepts."`
 	Note       string        `json:"note,omitempty" doc:"An explanation, if the status isn't ok."`
 
@@ -48,7 +48,7 @@ func newCertStatus(source string, cert *x509.Certificate, now time.Time) CertSta
 	}
 }
 
-func (c *CertStatus) addProblem(s term.Severity, note string) {
+func (c *CertStatus) addProblem(s diag.Severity, note string) {
 	c.Severity = c.Severity.Worse(s)
 	if c.Note != "" {
 		note = c.Note + "; " + note
@@ -96,7 +96,7 @@ func CertStatuses(dir Dir, inventoryNodes []inventory.Node, now time.Time) []Cer
 		}
 		if cas, err := ReadCerts(dir.CACert(LeafRole(subjectRole(cert)).authority())); err == nil {
 			if violation := checkNameConstraints(cert, cas); violation != nil {
-				rows[len(rows)-1].addProblem(term.Critical, fmt.Sprintf("is refused by clients: %v", violation)) // the row that was just added for path
+				rows[len(rows)-1].addProblem(diag.Critical, fmt.Sprintf("is refused by clients: %v", violation)) // the row that was just added for path
 			}
 		}
 	}
@@ -110,7 +110,7 @@ func FileCertStatuses(path string, now time.Time) []CertStatus {
 	if err != nil {
 		role := strings.TrimSuffix(filepath.Base(path), ".crt")
 		row := CertStatus{Source: path, Role: role}
-		row.addProblem(term.Critical, err.Error())
+		row.addProblem(diag.Critical, err.Error())
 		return []CertStatus{row}
 	}
 	var rows []CertStatus
@@ -127,10 +127,10 @@ func PortCertStatus(handshake *remote.Handshake, now time.Time) CertStatus {
 	row.TrustedCAs = subjectNames(handshake.AcceptedCAs)
 	host, _, _ := net.SplitHostPort(handshake.Address)
 	if err := handshake.Cert.VerifyHostname(host); err != nil {
-		row.addProblem(term.Critical, fmt.Sprintf("does not name %s", host))
+		row.addProblem(diag.Critical, fmt.Sprintf("does not name %s", host))
 	}
 	if handshake.CertRole != "" && row.Role != handshake.CertRole {
-		row.addProblem(term.Critical, fmt.Sprintf("%s, as this port needs", describeWrongRole(LeafRole(handshake.CertRole))))
+		row.addProblem(diag.Critical, fmt.Sprintf("%s, as this port needs", describeWrongRole(LeafRole(handshake.CertRole))))
 	}
 	return row
 }
@@ -156,7 +156,7 @@ func subjectNames(raw [][]byte) []string {
 func (c *CertStatus) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 	role := LeafRole(subjectRole(cert))
 	if !slices.Contains(LeafRoles(), role) {
-		c.addProblem(term.Critical, "is not a certificate of unibus")
+		c.addProblem(diag.Critical, "is not a certificate of unibus")
 		return
 	}
 
@@ -164,7 +164,7 @@ func (c *CertStatus) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 	check := &checker{dir: dir, now: now}
 	check.checkCAs()
 	if problem := check.chainProblem(cert, role.authority()); problem != "" {
-		c.addProblem(term.Critical, problem)
+		c.addProblem(diag.Critical, problem)
 		return
 	}
 
@@ -173,13 +173,13 @@ func (c *CertStatus) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 		certDir = LeafDir(dir)
 	}
 	if onDisk, err := ReadCert(certDir.Cert(role)); err == nil && !onDisk.Equal(cert) {
-		c.addProblem(term.Warning, fmt.Sprintf("is not the one in %s: install that and reload", certDir.Cert(role)))
+		c.addProblem(diag.Warning, fmt.Sprintf("is not the one in %s: install that and reload", certDir.Cert(role)))
 	}
 }
 
 // Summary returns a one-line summary of rows for a monitoring system. worst must be the worst severity in rows. Of the
 // certificates with that severity, the summary names the one that expires first.
-func Summary(rows []CertStatus, worst term.Severity) string {
+func Summary(rows []CertStatus, worst diag.Severity) string {
 	var first *CertStatus
 	for i, r := range rows {
 		if r.Severity == worst && (first == nil || r.timeLeft < first.timeLeft) {
@@ -188,7 +188,7 @@ func Summary(rows []CertStatus, worst term.Severity) string {
 	}
 
 	// The result reads like "5 certificates, the first expires in 30 d (FILE)", or "FILE PROBLEM".
-	if worst == term.OK {
+	if worst == diag.OK {
 		return fmt.Sprintf("%s, the first expires in %s (%s)", wording.Pluralize(len(rows), "certificate"), formatDays(first.timeLeft), first.Source)
 	}
 	return fmt.Sprintf("%s %s", first.Source, first.Note)

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // State is a snapshot of the certificates that one node stores on disk and serves on its ports.
@@ -109,7 +109,7 @@ func (s *State) CertStatuses(dir Dir, now time.Time) []CertStatus {
 	for _, role := range CAs() {
 		name := caFile(role)
 		if len(s.trustedCAs[role]) == 0 {
-			rows = append(rows, CertStatus{Source: source(name), Role: string(role), Severity: term.Critical, Note: "is missing"})
+			rows = append(rows, CertStatus{Source: source(name), Role: string(role), Severity: diag.Critical, Note: "is missing"})
 		}
 		for _, cert := range s.trustedCAs[role] {
 			rows = append(rows, newCertStatus(source(name), cert, now))
@@ -119,26 +119,26 @@ func (s *State) CertStatuses(dir Dir, now time.Time) []CertStatus {
 		last := &rows[len(rows)-1]
 		if inPKIDir, err := ReadCerts(dir.CACert(role)); dir != "" && err == nil &&
 			!slices.EqualFunc(inPKIDir, s.trustedCAs[role], (*x509.Certificate).Equal) {
-			last.addProblem(term.Warning, fmt.Sprintf("is not %s", dir.CACert(role)))
+			last.addProblem(diag.Warning, fmt.Sprintf("is not %s", dir.CACert(role)))
 		}
 		if wasProbed && role == ClusterCA && !sameSubjects(s.acceptedCASubjects, s.trustedCAs[ClusterCA]) {
-			last.addProblem(term.Warning, "the running server still trusts other CAs: reload it")
+			last.addProblem(diag.Warning, "the running server still trusts other CAs: reload it")
 		}
 	}
 
 	for _, role := range LeafRoles() {
 		cert := s.diskCerts[role]
 		if cert == nil {
-			rows = append(rows, CertStatus{Source: source(leafFile(role)), Role: string(role), Severity: term.Critical, Note: "is missing"})
+			rows = append(rows, CertStatus{Source: source(leafFile(role)), Role: string(role), Severity: diag.Critical, Note: "is missing"})
 			continue
 		}
 
 		row := newCertStatus(source(leafFile(role)), cert, now)
 		if inPKIDir, err := ReadCert(dir.Node(s.Node).Cert(role)); dir != "" && err == nil && !inPKIDir.Equal(cert) {
-			row.addProblem(term.Warning, fmt.Sprintf("is not %s", dir.Node(s.Node).Cert(role)))
+			row.addProblem(diag.Warning, fmt.Sprintf("is not %s", dir.Node(s.Node).Cert(role)))
 		}
 		if wasProbed && !cert.Equal(s.servedCerts[role]) {
-			row.addProblem(term.Warning, "the node still presents another certificate: reload it")
+			row.addProblem(diag.Warning, "the node still presents another certificate: reload it")
 		}
 		rows = append(rows, row)
 	}

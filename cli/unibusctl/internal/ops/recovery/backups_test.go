@@ -125,7 +125,7 @@ func TestChoiceOfBackups(t *testing.T) {
 // newConsole returns a console whose clock shows 48 hours after noon.
 func newConsole(stderr io.Writer) *term.Console {
 	now := func() time.Time { return noon.Add(48 * time.Hour) }
-	return &term.Console{Err: term.NewScreen(stderr), Getenv: func(string) string { return "" }, Now: now}
+	return &term.Console{Err: term.NewScreen(stderr), Env: func(string) string { return "" }, Clock: now}
 }
 
 // shelf is a Source. The link breaks while a file without contents is fetched.

@@ -17,8 +17,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -156,7 +156,7 @@ const maxClockError = 5 * time.Minute
 
 // Catalog lists the backups that a command can choose from. Call Close afterwards.
 type Catalog struct {
-	Console *term.Console
+	Console dialog.Session
 	Trust   Trust
 	Named   string       // the value of --backups, if any
 	List    []*Candidate // newest first; of two copies, the one that was added first
@@ -327,7 +327,7 @@ func (c *Candidate) release() {
 type download struct {
 	file           *os.File
 	received, size int64
-	progress       *term.Progress
+	progress       dialog.Progress
 }
 
 // maxSurplusBytes is how much extra output is ignored. It allows for a login shell that prints something as it exits.

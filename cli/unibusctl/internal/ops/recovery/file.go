@@ -18,8 +18,8 @@ import (
 	"golang.org/x/text/unicode/norm"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -231,7 +231,7 @@ type identityError struct{ error }
 // key.
 func (p Passphrase) Unwrap(stanzas []*age.Stanza) ([]byte, error) {
 	if len(stanzas) != 1 || stanzas[0].Type != "scrypt" {
-		return nil, identityError{term.Usagef("the recovery file is encrypted to a key, and has no passphrase: set --age-identity FILE")}
+		return nil, identityError{clierr.Usagef("the recovery file is encrypted to a key, and has no passphrase: set --age-identity FILE")}
 	}
 
 	passphrase, err := p()

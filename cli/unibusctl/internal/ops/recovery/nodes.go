@@ -7,11 +7,11 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -20,7 +20,7 @@ type NodeFiles map[string]map[string][]byte
 
 // ReadNodes reads the keys and certificates of the nodes. It warns about nodes that don't respond, and fails if none
 // does.
-func ReadNodes(ctx context.Context, c *term.Console, hosts []*remote.Host) (NodeFiles, error) {
+func ReadNodes(ctx context.Context, c dialog.Session, hosts []*remote.Host) (NodeFiles, error) {
 	names := slices.Concat(nodeconf.NodeSecretFiles(), pki.CertificateFiles(), pki.LeafFiles(), []string{nodeconf.AccountsConf})
 	slices.Sort(names)
 	names = slices.Compact(names)

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/offsite"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -89,7 +89,7 @@ func (s *Site) Fetch(ctx context.Context, name string, w io.Writer) error {
 // Try tests the backup destination. Each host writes a small file, reads it back, and reads the previous host's file. A
 // host that is down causes only a warning, because that is when backups matter most. If no host can be reached, Try
 // returns the last error.
-func (s *Site) Try(ctx context.Context, c *term.Console) error {
+func (s *Site) Try(ctx context.Context, c dialog.Session) error {
 	c.Infof("Testing the backup destination %s from each host.", s.Place)
 	var previousFile string
 	var err error

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 var (
@@ -35,7 +35,7 @@ func programsOf(line string) (programs []string) {
 
 // CheckBackupPrograms checks that the host has the programs needed to upload backups off-site. If any are missing, it
 // returns a finding with the given severity.
-func (m *Machine) CheckBackupPrograms(ctx context.Context, inv *inventory.Inventory, severity term.Severity) (term.Findings, error) {
+func (m *Machine) CheckBackupPrograms(ctx context.Context, inv *inventory.Inventory, severity diag.Severity) (diag.Findings, error) {
 	// Backups are uploaded either by the operator's own command, or with rclone if the destination is remote.
 	programs := programsOf(inv.Backup.Command)
 	if inv.Backup.Place.IsRemote() {

@@ -6,8 +6,8 @@ import (
 	"strconv"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -45,7 +45,7 @@ func (h *Host) StoreState(ctx context.Context) (StoreState, error) {
 //
 // If the third node can't be asked, and neither of the others remembers a cluster, the cluster may well be new.
 // CheckEmptyStart then only prints a warning.
-func CheckEmptyStart(ctx context.Context, c *term.Console, all []*Host, starting ...string) error {
+func CheckEmptyStart(ctx context.Context, c dialog.Session, all []*Host, starting ...string) error {
 	if len(all) != stream.Replicas { // in a larger cluster, two nodes are no majority
 		return nil
 	}

@@ -11,9 +11,9 @@ import (
 	"slices"
 	"syscall"
 
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // NeededPort is a port of each node that firewalls must let through.
@@ -22,18 +22,18 @@ type NeededPort struct {
 	Address func(inventory.Node) string // host:port
 
 	// ForNodes and ForOperator are the severities of finding the port closed to the other nodes and to the operator's
-	// host. With term.OK, that connection isn't tested.
-	ForNodes    term.Severity
-	ForOperator term.Severity
+	// host. With diag.OK, that connection isn't tested.
+	ForNodes    diag.Severity
+	ForOperator diag.Severity
 }
 
 // NeededPorts returns the ports on the inventory's nodes that other hosts must be able to reach.
 func NeededPorts(inv *inventory.Inventory) []NeededPort {
 	ports := []NeededPort{
-		{Name: "client", Address: inventory.Node.NATSAddress, ForOperator: term.Critical},
+		{Name: "client", Address: inventory.Node.NATSAddress, ForOperator: diag.Critical},
 		// While they are healthy, nodes don't need each other's API.
-		{Name: "API", Address: inventory.Node.APIAddress, ForOperator: term.Critical, ForNodes: term.Warning},
-		{Name: "route", Address: inv.RouteAddress, ForNodes: term.Critical},
+		{Name: "API", Address: inventory.Node.APIAddress, ForOperator: diag.Critical, ForNodes: diag.Warning},
+		{Name: "route", Address: inv.RouteAddress, ForNodes: diag.Critical},
 	}
 	if inv.HasLeafListener() {
 		ports = append(ports, LeafPort())
@@ -44,7 +44,7 @@ func NeededPorts(inv *inventory.Inventory) []NeededPort {
 // LeafPort returns the port for leaf nodes. It can't be tested from the leaf sites, so the operator's host stands in
 // for them.
 func LeafPort() NeededPort {
-	return NeededPort{Name: "leaf", Address: inventory.Node.LeafAddress, ForOperator: term.Warning}
+	return NeededPort{Name: "leaf", Address: inventory.Node.LeafAddress, ForOperator: diag.Warning}
 }
 
 // The results of a connection attempt. Any other value means that nothing responded.
@@ -59,7 +59,7 @@ type Link struct {
 	To       string
 	Port     string // the port's name
 	Address  string
-	Severity term.Severity // how serious it is if the link is closed
+	Severity diag.Severity // how serious it is if the link is closed
 
 	result string
 }
@@ -86,9 +86,9 @@ func (l Link) Fix() string {
 }
 
 // LinkFindings converts closed links to findings for ReportMachines.
-func LinkFindings(closed []Link) (findings term.Findings) {
+func LinkFindings(closed []Link) (findings diag.Findings) {
 	for _, l := range closed {
-		findings = append(findings, term.Finding{Severity: l.Severity, Problem: l.String(), Fix: l.Fix()})
+		findings = append(findings, diag.Finding{Severity: l.Severity, Problem: l.String(), Fix: l.Fix()})
 	}
 	return findings
 }
@@ -145,7 +145,7 @@ func (c PortCheck) linksFrom(from *Host) (links []Link) {
 				l.From = from.Name
 				l.Severity = port.ForNodes
 			}
-			if l.Severity != term.OK { // term.OK means that this link isn't needed
+			if l.Severity != diag.OK { // diag.OK means that this link isn't needed
 				links = append(links, l)
 			}
 		}

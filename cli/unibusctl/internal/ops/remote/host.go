@@ -13,8 +13,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -78,7 +79,7 @@ func Hosts(inv *inventory.Inventory, access Access) ([]*Host, error) {
 // HostAt returns the host at [USER@]HOST, for a caller that has no inventory yet.
 func HostAt(address string, access Access) (*Host, error) {
 	if !inventory.IsLogin(address) {
-		return nil, term.Usagef("the ssh login %s is not in the form [USER@]HOST", wording.Quote(address))
+		return nil, clierr.Usagef("the ssh login %s is not in the form [USER@]HOST", wording.Quote(address))
 	}
 	return &Host{Name: address, SSH: address, EtcDir: EtcDir, State: State, transport: access.WithExplicitLogin()}, nil
 }
@@ -330,7 +331,7 @@ func (h *Host) outputOfLocal(ctx context.Context, verb string, args ...string) (
 	output, err := cmd.CombinedOutput()
 	if err != nil {
 		problem, _, _ := strings.Cut(string(output), "\n") // a hint may follow
-		return "", h.commandError(ctx, term.Program, err, strings.TrimPrefix(problem, term.Program+": "))
+		return "", h.commandError(ctx, dialog.Program, err, strings.TrimPrefix(problem, dialog.Program+": "))
 	}
 	return string(output), nil
 }

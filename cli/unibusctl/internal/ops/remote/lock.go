@@ -14,8 +14,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/wording"
 )
 
 const (
@@ -47,7 +48,7 @@ func Operator() string {
 		name = u.Username
 	}
 	hostname, _ := os.Hostname() // on error, the username alone is still useful
-	return term.OneLine(name + "@" + hostname)
+	return wording.OneLine(name + "@" + hostname)
 }
 
 // Lock is proof that the caller holds the deployment lock and may change nodes. Commands get it from operation.Run.
@@ -62,10 +63,10 @@ func (l Lock) On(h *Host) LockedHost { return l(h) }
 //
 // A node that doesn't respond is skipped, and the caller finds out when it uses that node. TakeLock returns a
 // bus.Unavailable error if another command holds the lock, but waits for a killed command's lock to expire.
-func TakeLock(ctx context.Context, c *term.Console, hosts []*Host) (lockedCtx context.Context, lock Lock, unlock func(), err error) {
+func TakeLock(ctx context.Context, c dialog.Session, hosts []*Host) (lockedCtx context.Context, lock Lock, unlock func(), err error) {
 	tokens := lockTokens{}
 	maps.Copy(tokens, tokensOf(ctx))
-	holder := fmt.Sprintf("%s runs %s since %s", Operator(), cmp.Or(c.Command, term.Program), c.Now().UTC().Format("15:04:05 UTC"))
+	holder := fmt.Sprintf("%s runs %s since %s", Operator(), cmp.Or(c.Invoked().Command, dialog.Program), c.Now().UTC().Format("15:04:05 UTC"))
 
 	// A goroutine for each node renews its lock until unlock is called, even if ctx is canceled.
 	renewCtx, stopRenewing := context.WithCancel(context.WithoutCancel(ctx))
@@ -102,7 +103,7 @@ func (h *Host) IsLocked(ctx context.Context) bool { return tokensOf(ctx)[h.SSH] 
 // takeLock takes the node's deployment lock and returns its token, or "" if the node doesn't respond. holder describes
 // this command to others. If the lock is taken, takeLock waits to see whether its holder is still alive: it fails if
 // the lock is renewed, and takes over if it expires.
-func (h *Host) takeLock(ctx context.Context, c *term.Console, holder string) (string, error) {
+func (h *Host) takeLock(ctx context.Context, c dialog.Session, holder string) (string, error) {
 	token := rand.Text()
 	deadline := c.Now().Add(lockWaitTimeout)
 	firstRenewal := ""

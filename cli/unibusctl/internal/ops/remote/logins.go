@@ -16,9 +16,9 @@ import (
 	"sync"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -104,7 +104,7 @@ func SearchLogins(ctx context.Context, knownLogins []string) {
 // login fails or leads to another node.
 func (h *Host) SetLogin(ctx context.Context, login string) error {
 	if !inventory.IsLogin(login) {
-		return term.Usagef("the ssh login %s is not in the form [USER@]HOST", wording.Quote(login))
+		return clierr.Usagef("the ssh login %s is not in the form [USER@]HOST", wording.Quote(login))
 	}
 
 	probe, err := h.At(login).Probe(ctx, nil)

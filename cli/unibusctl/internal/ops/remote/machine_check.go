@@ -8,8 +8,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/wording"
 )
@@ -25,65 +26,65 @@ const (
 
 // Check compares the host's system, clock, memory, disk and ports with what its node in inv needs. A critical finding
 // means that the node wouldn't work. Each finding's File field holds the node's name.
-func (m *Machine) Check(inv *inventory.Inventory) term.Findings {
+func (m *Machine) Check(inv *inventory.Inventory) diag.Findings {
 	if m.isAnotherNode() {
-		return m.finding(term.Critical, "name another machine", "%s is node %s already", m.Host.SSH, m.Name)
+		return m.finding(diag.Critical, "name another machine", "%s is node %s already", m.Host.SSH, m.Name)
 	}
 	return slices.Concat(m.checkSystem(), m.checkClock(), m.checkMemory(), m.checkDisk(inv),
 		m.checkAccounts(inv), m.checkPorts(inv))
 }
 
-func (m *Machine) finding(s term.Severity, fix, format string, args ...any) term.Findings {
-	return term.Findings{{Severity: s, File: m.Host.Name, Problem: fmt.Sprintf(format, args...), Fix: fix}}
+func (m *Machine) finding(s diag.Severity, fix, format string, args ...any) diag.Findings {
+	return diag.Findings{{Severity: s, File: m.Host.Name, Problem: fmt.Sprintf(format, args...), Fix: fix}}
 }
 
 // checkSystem checks that the host runs a recent enough systemd and has the required programs.
-func (m *Machine) checkSystem() term.Findings {
+func (m *Machine) checkSystem() diag.Findings {
 	const newerSystem = "use Debian 12, or another Linux that is at least as new"
 	switch {
 	case m.Systemd == 0:
-		return m.finding(term.Critical, newerSystem, "it does not run systemd")
+		return m.finding(diag.Critical, newerSystem, "it does not run systemd")
 	case m.Systemd < oldestSystemd:
-		return m.finding(term.Critical, newerSystem, "it has systemd %d, and needs %d", m.Systemd, oldestSystemd)
+		return m.finding(diag.Critical, newerSystem, "it has systemd %d, and needs %d", m.Systemd, oldestSystemd)
 	case len(m.MissingPrograms) > 0:
-		return m.finding(term.Critical, "install that with its package manager", "it has no %s", strings.Join(m.MissingPrograms, ", "))
+		return m.finding(diag.Critical, "install that with its package manager", "it has no %s", strings.Join(m.MissingPrograms, ", "))
 	}
 	return nil
 }
 
 // checkClock checks that the host's clock is synchronized and close to the operator's.
-func (m *Machine) checkClock() term.Findings {
+func (m *Machine) checkClock() diag.Findings {
 	const fix = "run an NTP client, such as chrony, on the machine whose clock is wrong"
 	offset := m.ClockOffset.Abs().Round(time.Second)
 	switch {
 	case m.ClockOffset > maxClockOffset:
-		return m.finding(term.Critical, fix, "its clock is %s ahead of yours", offset)
+		return m.finding(diag.Critical, fix, "its clock is %s ahead of yours", offset)
 	case m.ClockOffset < -maxClockOffset:
-		return m.finding(term.Critical, fix, "its clock is %s behind yours", offset)
+		return m.finding(diag.Critical, fix, "its clock is %s behind yours", offset)
 	case m.IsUnsynchronized:
-		return m.finding(term.Warning, "run an NTP client, such as chrony", "its clock is not synchronized")
+		return m.finding(diag.Warning, "run an NTP client, such as chrony", "its clock is not synchronized")
 	}
 	return nil
 }
 
 // checkMemory warns if the host has less than the recommended memory. Less than the minimum is critical.
-func (m *Machine) checkMemory() term.Findings {
+func (m *Machine) checkMemory() diag.Findings {
 	if m.MemoryBytes >= nodeMemoryBytes-kernelMemoryBytes { // a host reports a little less than it has, because its kernel keeps some
 		return nil
 	}
-	severity := term.Warning
+	severity := diag.Warning
 	if m.MemoryBytes < minNodeMemoryBytes {
-		severity = term.Critical
+		severity = diag.Critical
 	}
 	return m.finding(severity, "use a larger machine", "it has %s of memory, and needs %s",
 		wording.FormatSize(m.MemoryBytes), wording.FormatSize(nodeMemoryBytes))
 }
 
 // checkDisk checks that the host has room for the inventory's storage size, and then for its backups.
-func (m *Machine) checkDisk(inv *inventory.Inventory) term.Findings {
+func (m *Machine) checkDisk(inv *inventory.Inventory) diag.Findings {
 	storeBytes := int64(inv.StorageGB) << 30
 	if m.Store.UsableBytes() < storeBytes {
-		return m.finding(term.Critical, "mount a larger disk there", "it has %s for %s, and needs %s",
+		return m.finding(diag.Critical, "mount a larger disk there", "it has %s for %s, and needs %s",
 			wording.FormatSize(m.Store.UsableBytes()), m.Host.State, wording.FormatSize(storeBytes))
 	}
 	return m.checkBackupDisk(inv)
@@ -91,7 +92,7 @@ func (m *Machine) checkDisk(inv *inventory.Inventory) term.Findings {
 
 // checkBackupDisk warns if the backups that the node keeps wouldn't fit on its disk once its store is full. This is
 // only a warning, because few stores are full, and a backup that doesn't fit fails harmlessly.
-func (m *Machine) checkBackupDisk(inv *inventory.Inventory) term.Findings {
+func (m *Machine) checkBackupDisk(inv *inventory.Inventory) diag.Findings {
 	const gib = 1 << 30
 	keptBackups := inv.Backup.KeptOn(m.Host.Name)
 	if keptBackups == 0 {
@@ -117,21 +118,21 @@ func (m *Machine) checkBackupDisk(inv *inventory.Inventory) term.Findings {
 		return nil
 	}
 
-	return m.finding(term.Warning, "for more, mount a larger disk at "+machineBackupDir,
+	return m.finding(diag.Warning, "for more, mount a larger disk at "+machineBackupDir,
 		"keeping %s, its disk is enough for at most %d GiB of messages", wording.Pluralize(keptBackups, "backup"), fittingGiB)
 }
 
 // checkAccounts warns if the application accounts' limits add up to more disk or memory than the host has.
-func (m *Machine) checkAccounts(inv *inventory.Inventory) (findings term.Findings) {
+func (m *Machine) checkAccounts(inv *inventory.Inventory) (findings diag.Findings) {
 	for _, warning := range SpaceWarnings(inv, m) {
 		problem := "it" + strings.TrimPrefix(warning, m.Host.Name)
-		findings = append(findings, m.finding(term.Warning, "lower the limits, or use a larger machine", "%s", problem)...)
+		findings = append(findings, m.finding(diag.Warning, "lower the limits, or use a larger machine", "%s", problem)...)
 	}
 	return findings
 }
 
 // checkPorts reports the node's ports on which another program is already listening.
-func (m *Machine) checkPorts(inv *inventory.Inventory) (findings term.Findings) {
+func (m *Machine) checkPorts(inv *inventory.Inventory) (findings diag.Findings) {
 	if m.HasStore { // unibus has run here before, so the listeners may be the node's own
 		return nil
 	}
@@ -140,7 +141,7 @@ func (m *Machine) checkPorts(inv *inventory.Inventory) (findings term.Findings) 
 	for _, name := range slices.Sorted(maps.Keys(ports)) {
 		if port := ports[name]; slices.Contains(m.Listening, port) {
 			fix := fmt.Sprintf("stop that program, or set another %s_PORT in the inventory", strings.ToUpper(name))
-			findings = append(findings, m.finding(term.Critical, fix, "another program listens on port %d", port)...)
+			findings = append(findings, m.finding(diag.Critical, fix, "another program listens on port %d", port)...)
 		}
 	}
 	return findings
@@ -148,11 +149,11 @@ func (m *Machine) checkPorts(inv *inventory.Inventory) (findings term.Findings) 
 
 // ReportMachines prints the warnings among the findings about hosts, and combines the critical ones into the returned
 // error.
-func ReportMachines(c *term.Console, findings term.Findings) error {
+func ReportMachines(c dialog.Session, findings diag.Findings) error {
 	// Merge identical problems on several nodes into one finding. File holds the node names.
-	var merged term.Findings
+	var merged diag.Findings
 	for _, f := range findings {
-		if i := slices.IndexFunc(merged, func(g term.Finding) bool { return g.Problem == f.Problem }); i >= 0 {
+		if i := slices.IndexFunc(merged, func(g diag.Finding) bool { return g.Problem == f.Problem }); i >= 0 {
 			merged[i].File += ", " + f.File
 		} else {
 			merged = append(merged, f)
@@ -164,7 +165,7 @@ func ReportMachines(c *term.Console, findings term.Findings) error {
 		if f.File != "" {
 			f.Problem = f.File + ": " + f.Problem
 		}
-		if f.Severity != term.Critical {
+		if f.Severity != diag.Critical {
 			c.Infof("WARNING: %s: %s", f.Problem, f.Fix)
 			continue
 		}

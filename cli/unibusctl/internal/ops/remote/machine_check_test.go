@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // fitMachineFacts are those of a machine that is sold with 2 GiB and 100 GiB.
@@ -23,27 +23,27 @@ func TestMachineCheck(t *testing.T) {
 	inv := &inventory.Inventory{StorageGB: 16, Backup: inventory.BackupSettings{Keep: 2}}
 	for _, c := range []struct {
 		facts    string // come first, and so count
-		severity term.Severity
+		severity diag.Severity
 		want     string
 	}{
-		{"", term.OK, ""},
-		{"systemd 249", term.Critical, "systemd 249, and needs 252"},
-		{"systemd ", term.Critical, "does not run systemd"},
-		{"missing gzip", term.Critical, "has no gzip"},
-		{"time 1009", term.OK, ""}, // a slow login explains it
-		{"time 1013", term.Critical, "3s ahead"},
-		{"time 997", term.OK, ""}, // it may be nearly 998
-		{"time 996", term.Critical, "3s behind"},
-		{"synchronized no", term.Warning, "not synchronized"},
-		{"memory 1000000", term.Warning, "of memory"},
-		{"memory 500000", term.Critical, "of memory"},
-		{"disk 20971520 10485760 0 8", term.Critical, "10.0 GiB for /var/lib/unibus, and needs 16.0 GiB"},
-		{"disk 20971520 10485760 8388608 8", term.OK, ""},
-		{"backups 73400320 73400320 0 8", term.OK, ""},
-		{"backups 73400320 73400320 0 7\ndisk 73400320 73400320 0 7", term.Warning, "at most 14 GiB"},
-		{"backups 8388608 8388608 0 8", term.Warning, "at most 2 GiB"},
-		{"listens 109A", term.Critical, "port 4250"},
-		{"listens 109A\nstore /var/lib/unibus", term.OK, ""},
+		{"", diag.OK, ""},
+		{"systemd 249", diag.Critical, "systemd 249, and needs 252"},
+		{"systemd ", diag.Critical, "does not run systemd"},
+		{"missing gzip", diag.Critical, "has no gzip"},
+		{"time 1009", diag.OK, ""}, // a slow login explains it
+		{"time 1013", diag.Critical, "3s ahead"},
+		{"time 997", diag.OK, ""}, // it may be nearly 998
+		{"time 996", diag.Critical, "3s behind"},
+		{"synchronized no", diag.Warning, "not synchronized"},
+		{"memory 1000000", diag.Warning, "of memory"},
+		{"memory 500000", diag.Critical, "of memory"},
+		{"disk 20971520 10485760 0 8", diag.Critical, "10.0 GiB for /var/lib/unibus, and needs 16.0 GiB"},
+		{"disk 20971520 10485760 8388608 8", diag.OK, ""},
+		{"backups 73400320 73400320 0 8", diag.OK, ""},
+		{"backups 73400320 73400320 0 7\ndisk 73400320 73400320 0 7", diag.Warning, "at most 14 GiB"},
+		{"backups 8388608 8388608 0 8", diag.Warning, "at most 2 GiB"},
+		{"listens 109A", diag.Critical, "port 4250"},
+		{"listens 109A\nstore /var/lib/unibus", diag.OK, ""},
 	} {
 		m := &Machine{Host: &Host{Name: "n1", Ports: inventory.DefaultPorts(), State: State}}
 		if err := m.parseFacts(strings.Split(c.facts+"\n"+fitMachineFacts, "\n"), time.Unix(1000, 0), time.Unix(1010, 0)); err != nil {

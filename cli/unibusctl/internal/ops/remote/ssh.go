@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 // sshTimeout limits one ssh command. Installing all files takes about a second.
@@ -183,7 +183,7 @@ func (h *Host) commandError(ctx context.Context, program string, err error, outp
 		switch {
 		case strings.Contains(l, "lease login as"): // a cloud image that permits only a certain user
 			return bus.E(bus.Unavailable, "%s: %s", h.Name,
-				term.OneLine(l)).
+				wording.OneLine(l)).
 				WithHint("%s", h.loginHint("log in as that user, who needs sudo without a password"))
 		case strings.Contains(l, "No space left"), strings.Contains(l, "ermission denied"), strings.Contains(l, "verification failed"):
 			detail = l

@@ -5,10 +5,10 @@ import (
 	"fmt"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/health/storefault"
 )
 
@@ -21,7 +21,7 @@ type recoverResult struct {
 // RecoverStream tells a node to recover a corrupt stream without waiting any longer for the unresponsive third node.
 // The two remaining nodes then choose the better of their copies. It needs neither the API nor NATS, because no node
 // may be serving.
-func RecoverStream(ctx context.Context, c *term.Console, node, name string, o rollout.Options) error {
+func RecoverStream(ctx context.Context, c dialog.Console, node, name string, o rollout.Options) error {
 	r, err := newNodeRepair(c, node, o)
 	if err != nil {
 		return err

@@ -9,12 +9,12 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
@@ -58,7 +58,7 @@ func (r refillResult) differs() bool { return len(r.Differences)+len(r.Missing) 
 // Refill leaves the node unchanged if it isn't running or has merely timed out. It also does so if the node has all
 // data, unless force is set. Repeating the command resumes after an interruption: Refill waits while the node is still
 // catching up, and the server never starts with a half-deleted store.
-func Refill(ctx context.Context, c *term.Console, node, busSeed string, force bool, o rollout.Options) (done bool, err error) {
+func Refill(ctx context.Context, c dialog.Console, node, busSeed string, force bool, o rollout.Options) (done bool, err error) {
 	o.StallTimeout = rollout.NewNodeTimeout
 	o.ToleratesDamage = true
 	repair, err := newNodeRepair(c, node, o)

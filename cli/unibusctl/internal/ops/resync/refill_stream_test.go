@@ -31,7 +31,7 @@ func newTestRefill() (*streamRefill, *bytes.Buffer) {
 	stdout := new(bytes.Buffer)
 	console := &term.Console{
 		Out: term.NewScreen(stdout), Err: term.NewScreen(io.Discard),
-		Getenv: func(string) string { return "" }, Now: time.Now,
+		Env: func(string) string { return "" }, Clock: time.Now,
 	}
 
 	inv := &inventory.Inventory{Nodes: []inventory.Node{{Name: "n1"}, {Name: "n2"}, {Name: "n3", SSH: "root@n3"}}}
@@ -119,7 +119,7 @@ func lockWithScriptOutput(t *testing.T, output string) remote.Lock {
 	}
 	t.Setenv("PATH", dir+string(os.PathListSeparator)+os.Getenv("PATH"))
 
-	_, lock, unlock, err := remote.TakeLock(t.Context(), &term.Console{Now: time.Now}, nil)
+	_, lock, unlock, err := remote.TakeLock(t.Context(), &term.Console{Clock: time.Now}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -5,12 +5,12 @@ import (
 	"slices"
 	"time"
 
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // pollInterval is the pause between two checks of a node that is not ready yet.
@@ -31,7 +31,7 @@ type nodeRepair struct {
 }
 
 // newNodeRepair prepares the repair of the named node. It returns an error if the node isn't in the inventory.
-func newNodeRepair(c *term.Console, node string, o rollout.Options) (*nodeRepair, error) {
+func newNodeRepair(c dialog.Console, node string, o rollout.Options) (*nodeRepair, error) {
 	g, err := rollout.NewHealthGate(c, o)
 	if err != nil {
 		return nil, err

@@ -6,11 +6,12 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -38,7 +39,7 @@ type ApplyRun struct {
 
 // PlanApply compares the cluster with the operator's files, and plans what `cluster apply` has to do. It changes no
 // node. If the plan isn't allowed, the result's Refusal says why. Call Close afterwards.
-func PlanApply(ctx context.Context, c *term.Console, o ApplyOptions) (*ApplyRun, error) {
+func PlanApply(ctx context.Context, c dialog.Console, o ApplyOptions) (*ApplyRun, error) {
 	staging, err := deploy.Prepare(ctx, c, o.Files, o.Sources)
 	if err != nil {
 		return nil, err
@@ -108,7 +109,7 @@ func (a *ApplyRun) Run(ctx context.Context, lock remote.Lock) error {
 
 	// Until the nodes are marked as up to date, the next run would resume this run's changes.
 	if err := a.staging.MarkCurrent(ctx, lock, a.Plan.Behind()...); err != nil {
-		return &term.OutcomeError{Err: err}
+		return &clierr.OutcomeError{Err: err}
 	}
 	return nil
 }
@@ -119,7 +120,7 @@ func (a *ApplyRun) recordFailure(ctx context.Context, lock remote.Lock, failure 
 		otherChanges := slices.DeleteFunc(slices.Clone(a.Plan.Changes), isNATSConfEdit)
 		err := errors.Join(a.cancelRestarts(ctx, lock), a.staging.RecordUndoneNATSConf(ctx, lock, undone.Node, otherChanges, undone.EditedNodes))
 		if err != nil {
-			return &term.OutcomeError{Err: a.unfinishedRollback(undone.Node, undone.cause, err)}
+			return &clierr.OutcomeError{Err: a.unfinishedRollback(undone.Node, undone.cause, err)}
 		}
 		return failure
 	}

@@ -13,10 +13,10 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/jsapi"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
@@ -49,7 +49,7 @@ type NodeLeads struct {
 // Balance spreads the stream leaders of all NATS accounts evenly over the nodes, after asking for confirmation. It
 // fails if a node is down. If some leaders don't move, it returns the result along with an error. busSeed is the seed
 // file of the key for the account that holds the rooms.
-func Balance(ctx context.Context, c *term.Console, reach nodes.Reach, busSeed string, dryRun bool) (Balanced, error) {
+func Balance(ctx context.Context, c dialog.Console, reach nodes.Reach, busSeed string, dryRun bool) (Balanced, error) {
 	ops, err := reach.DialOps(ctx)
 	if err != nil {
 		return Balanced{}, err
@@ -177,7 +177,7 @@ type leaderMover struct {
 // moveAll moves each stream's leadership to its target node, and returns the number of failures. For each failure, it
 // resets the stream's target to its original leader. Once ctx is canceled, the remaining streams fail without a
 // warning.
-func (m *leaderMover) moveAll(ctx context.Context, c *term.Console, moves []*ledStream) (failed int) {
+func (m *leaderMover) moveAll(ctx context.Context, c dialog.Console, moves []*ledStream) (failed int) {
 	defer m.close()
 
 	for _, s := range moves {

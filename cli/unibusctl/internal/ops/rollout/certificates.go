@@ -13,13 +13,13 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 )
@@ -52,7 +52,7 @@ type certDeployer struct {
 }
 
 // newCertDeployer returns a certDeployer for the inventory's nodes, which trusts the client CA in o.Dir.
-func newCertDeployer(c *term.Console, o CertificateOptions) (*certDeployer, error) {
+func newCertDeployer(c dialog.Console, o CertificateOptions) (*certDeployer, error) {
 	g, err := NewHealthGate(c, o.Options)
 	if err != nil {
 		return nil, err
@@ -65,7 +65,7 @@ func newCertDeployer(c *term.Console, o CertificateOptions) (*certDeployer, erro
 // Renew reissues the certificates that have expired, expire soon, or differ from what would be issued now, or every
 // certificate if all is set. If onlyNodes isn't empty, only those nodes get new certificates. Renew then copies the
 // changed files to all nodes, one at a time. Without --yes it only lists the files.
-func Renew(ctx context.Context, c *term.Console, o CertificateOptions, onlyNodes []string, all bool) error {
+func Renew(ctx context.Context, c dialog.Console, o CertificateOptions, onlyNodes []string, all bool) error {
 	d, err := newCertDeployer(c, o)
 	if err != nil {
 		return err
@@ -81,7 +81,7 @@ func Renew(ctx context.Context, c *term.Console, o CertificateOptions, onlyNodes
 // runOperation carries out a change of certificates: it locks the nodes, and runs the plan that makePlan returns.
 // Without --yes, it only prints the files that would change, which makePlan has stored in d.planned.
 func (d *certDeployer) runOperation(ctx context.Context, makePlan func(context.Context) (operation.Plan, error)) error {
-	op := operation.Operation{Action: "cluster.pki", Hosts: d.hosts, Log: d.Log.At(d.endpoints), OnlyPlans: !d.Yes, Plan: makePlan}
+	op := operation.Operation{Action: "cluster.pki", Hosts: d.hosts, Log: d.Log.At(d.endpoints), OnlyPlans: !d.Invoked().Yes, Plan: makePlan}
 
 	// For remote nodes, let deploy.PlanCertificates wrap the plan. It first rejects an outdated PKI directory or a
 	// wrong local clock. Afterwards it adds the change to the nodes' record of applied changes. Nodes on this host keep
@@ -93,7 +93,7 @@ func (d *certDeployer) runOperation(ctx context.Context, makePlan func(context.C
 		}
 	}
 
-	if err := operation.Run(ctx, d.Console, op); err != nil || d.Yes {
+	if err := operation.Run(ctx, d.Console, op); err != nil || d.Invoked().Yes {
 		return err
 	}
 	d.Infof("Nothing was changed. Next: run the same command with --yes")
@@ -168,7 +168,7 @@ func (d *certDeployer) planChange(
 
 	// All nodes must be ready, unless this renews expired certificates, with which they can't be.
 	hasExpired := run.Stage == "" && slices.ContainsFunc(states, func(s *pki.State) bool { return s.Expired(d.Now()) })
-	if d.Yes && !hasExpired {
+	if d.Invoked().Yes && !hasExpired {
 		plan.Refusal = d.endpoints.AllReady(ctx) // a failure rejects the plan
 	}
 
@@ -224,7 +224,7 @@ func (d *certDeployer) replaceExpired(ctx context.Context, lock remote.Lock, sta
 
 // RotateCA runs one stage of a CA rotation on all nodes. It rejects a stage until every node has finished the previous
 // one. Without --yes it only shows what would change.
-func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role pki.CA, stage string) error {
+func RotateCA(ctx context.Context, c dialog.Console, o CertificateOptions, role pki.CA, stage string) error {
 	d, err := newCertDeployer(c, o)
 	if err != nil {
 		return err
@@ -234,7 +234,7 @@ func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role p
 
 // ResumeStage returns the stage at which a CA rotation should begin or continue, based on the certificates on the
 // nodes' disks. It changes nothing.
-func ResumeStage(ctx context.Context, c *term.Console, o CertificateOptions, role pki.CA) (string, error) {
+func ResumeStage(ctx context.Context, c dialog.Console, o CertificateOptions, role pki.CA) (string, error) {
 	d, err := newCertDeployer(c, o)
 	if err != nil {
 		return "", err
@@ -426,7 +426,7 @@ func (d *certDeployer) deployAndReport(ctx context.Context, lock remote.Lock, ru
 	if printErr := d.print(run); printErr != nil && err == nil {
 		err = printErr
 	}
-	if err == nil && !d.JSON {
+	if err == nil && !d.Invoked().JSON {
 		d.Infof("%d routes between the servers, %d of them dropped", run.Routes, run.RoutesDropped)
 	}
 	return err

@@ -7,10 +7,11 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // Rollout is a plan, together with the means to carry it out.
@@ -30,7 +31,7 @@ type Rollout struct {
 
 // New plans how to make the nodes of inv match the driver's files. It changes no node. If the plan isn't allowed, the
 // result's Refusal says why.
-func New(ctx context.Context, c *term.Console, o Options, inv *inventory.Inventory, driver Driver) (*Rollout, error) {
+func New(ctx context.Context, c dialog.Console, o Options, inv *inventory.Inventory, driver Driver) (*Rollout, error) {
 	return plan(ctx, NewGate(c, o, inv), driver)
 }
 
@@ -175,9 +176,9 @@ func (r *Rollout) hostOf(s Step) *remote.Host { return r.facts.node(s.Node).Host
 // how to continue. The error of a rollback says all that already.
 func (r *Rollout) stoppedAt(node string, err error) error {
 	if _, isRollback := errors.AsType[*RolledBack](err); isRollback {
-		return &term.OutcomeError{Err: err}
+		return &clierr.OutcomeError{Err: err}
 	}
-	return &term.OutcomeError{Err: bus.E(cmp.Or(bus.CodeOf(err), bus.Unavailable), "the change stopped at %s, "+
+	return &clierr.OutcomeError{Err: bus.E(cmp.Or(bus.CodeOf(err), bus.Unavailable), "the change stopped at %s, "+
 		"and has not been applied to all nodes: %w", node, err).
 		WithHint("%s; then, to continue: %s", repairHint(node, err), bus.ShellLiteral(r.Repeat))}
 }

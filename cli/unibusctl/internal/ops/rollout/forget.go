@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -21,14 +21,14 @@ const forgetTimeout = 20 * time.Second
 
 // RemoveNode removes a dead node from the JetStream cluster, after asking for confirmation. It rejects a node that is
 // running.
-func RemoveNode(ctx context.Context, c *term.Console, reach nodes.Reach, log *operation.Log, node string) error {
+func RemoveNode(ctx context.Context, c dialog.Console, reach nodes.Reach, log *operation.Log, node string) error {
 	plan := func(ctx context.Context) (operation.Plan, error) { return planRemoval(ctx, c, reach, node) }
 	return operation.Run(ctx, c, operation.Operation{Action: "cluster.forget", Log: log, Plan: plan})
 }
 
 // planRemoval returns the plan that removes a dead node from the JetStream cluster. It fails if the node is still
 // running, or if the remaining nodes have no quorum.
-func planRemoval(ctx context.Context, c *term.Console, reach nodes.Reach, node string) (operation.Plan, error) {
+func planRemoval(ctx context.Context, c dialog.Console, reach nodes.Reach, node string) (operation.Plan, error) {
 	ctx, cancel := c.WithTimeout(ctx, forgetTimeout)
 	defer cancel()
 	nc, err := reach.DialSys(ctx)
@@ -67,12 +67,12 @@ func planRemoval(ctx context.Context, c *term.Console, reach nodes.Reach, node s
 		Terms:   running, // the confirmed plan is rejected if the set of running nodes changes
 		Changes: []string{"forget " + node},
 		Act: func(ctx context.Context, _ remote.Lock) error {
-			if err := removePeer(ctx, reach, node, cmp.Or(c.Timeout, forgetTimeout)); err != nil {
+			if err := removePeer(ctx, reach, node, cmp.Or(c.Invoked().Timeout, forgetTimeout)); err != nil {
 				return err
 			}
 
 			// The deferred call prints this advice after the result.
-			if !c.JSON {
+			if !c.Invoked().JSON {
 				defer c.Infof("the loss of one more node would stop the cluster: start a new node with an empty store directory soon")
 			}
 			return c.PrintResult(map[string]any{"forgotten": node, "left": running}, "forgot %s: left are %s", node, strings.Join(running, ", "))

@@ -8,12 +8,13 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/internal/wording"
@@ -31,7 +32,7 @@ const gatePollInterval = 500 * time.Millisecond
 // next node down. It also holds the inventory and connection settings that the commands in this package and
 // in package resync share.
 type HealthGate struct {
-	*term.Console
+	dialog.Console
 	Options
 	inventory *inventory.Inventory
 	endpoints nodes.Reach // limited to the inventory's nodes, so that no other server can pass the health check
@@ -43,7 +44,7 @@ type HealthGate struct {
 }
 
 // NewHealthGate reads the inventory, and returns a HealthGate for its nodes.
-func NewHealthGate(c *term.Console, o Options) (*HealthGate, error) {
+func NewHealthGate(c dialog.Console, o Options) (*HealthGate, error) {
 	inv, err := inventory.Read(o.Inventory)
 	if err != nil {
 		return nil, err
@@ -52,7 +53,7 @@ func NewHealthGate(c *term.Console, o Options) (*HealthGate, error) {
 }
 
 // NewGate returns a HealthGate for the nodes of inv.
-func NewGate(c *term.Console, o Options, inv *inventory.Inventory) *HealthGate {
+func NewGate(c dialog.Console, o Options, inv *inventory.Inventory) *HealthGate {
 	return &HealthGate{Console: c, Options: o, inventory: inv, endpoints: o.Endpoints.ForInventory(inv)}
 }
 
@@ -114,8 +115,8 @@ func (g *HealthGate) checkNodes(ctx context.Context, exceptNode string) (readine
 	verdict := nodes.EvaluateHealth(health, streams, writeErrors)
 
 	// A warning means that a node or a replica is missing, which is expected if exceptNode is down.
-	isExplained := verdict.Code == int(term.Warning) && isExceptNodeDown
-	if verdict.Code != int(term.OK) && !isExplained {
+	isExplained := verdict.Code == int(diag.Warning) && isExceptNodeDown
+	if verdict.Code != int(diag.OK) && !isExplained {
 		return readinessStatus{waitReason: nodes.DescribeWait(health, streams, writeErrors), timeoutReason: verdict.Line}, nil
 	}
 
@@ -307,7 +308,7 @@ func (g *HealthGate) runDoctor(ctx context.Context, exceptNode string) error {
 
 	for _, check := range doctor.Run(ctx, options).Checks {
 		switch {
-		case check.Status == term.OK, check.Status == term.Warning:
+		case check.Status == diag.OK, check.Status == diag.Warning:
 		// "callouts" fails too while exceptNode is down, because its auth service can't acknowledge changes.
 		case exceptNode != "" && (check.Node == exceptNode || check.Name == "callouts"):
 		default:

@@ -12,9 +12,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -181,7 +181,7 @@ func (a *applyDriver) checkMachine(ctx context.Context, m *remote.Machine) error
 		return err
 	}
 
-	missingPrograms, err := m.CheckBackupPrograms(ctx, a.inventory, term.Critical) // critical, because no later step would notice
+	missingPrograms, err := m.CheckBackupPrograms(ctx, a.inventory, diag.Critical) // critical, because no later step would notice
 	if err != nil {
 		return err
 	}

@@ -11,12 +11,12 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/internal/wording"
@@ -44,7 +44,7 @@ type reloadResult struct {
 // Reload makes the servers reload their configuration, one at a time, after asking for confirmation. It reloads
 // onlyNodes in the given order, or all running servers if that is empty. It stops at the first node after which the
 // cluster doesn't recover within a minute.
-func Reload(ctx context.Context, c *term.Console, o Options, onlyNodes []string, dryRun bool) error {
+func Reload(ctx context.Context, c dialog.Console, o Options, onlyNodes []string, dryRun bool) error {
 	var change string
 	plan := func(ctx context.Context) (operation.Plan, error) {
 		running, err := listServers(ctx, o.Endpoints)
@@ -87,7 +87,7 @@ func listServers(ctx context.Context, reach nodes.Reach) ([]sys.Server, error) {
 
 // reloadEach reloads the servers in toReload one at a time, and prints the results. If one fails, it stops, and the
 // error's hint gives the command to continue. running lists all running servers.
-func reloadEach(ctx context.Context, c *term.Console, reach nodes.Reach, open doctor.OpenLiveFunc, toReload []string, running []sys.Server) error {
+func reloadEach(ctx context.Context, c dialog.Console, reach nodes.Reach, open doctor.OpenLiveFunc, toReload []string, running []sys.Server) error {
 	accountsBefore, err := surveyAccounts(ctx, reach, serverNames(running))
 	if err != nil {
 		return err
@@ -112,12 +112,12 @@ func reloadEach(ctx context.Context, c *term.Console, reach nodes.Reach, open do
 		}
 
 		results = append(results, result)
-		if !c.JSON {
+		if !c.Invoked().JSON {
 			c.Printf("%s", formatReloadResult(result))
 		}
 	}
 
-	if c.JSON {
+	if c.Invoked().JSON {
 		return c.Print(map[string]any{"reloaded": results}, nil)
 	}
 	return nil
@@ -127,7 +127,7 @@ func reloadEach(ctx context.Context, c *term.Console, reach nodes.Reach, open do
 // accounts). This command can't read the node's files, so it notices a removed or reused account only afterwards. It
 // then returns an error, so that the caller stops before the other nodes follow.
 func reloadWithAccounts(
-	ctx context.Context, c *term.Console, reach nodes.Reach, open doctor.OpenLiveFunc, node string, allNodes []string,
+	ctx context.Context, c dialog.Console, reach nodes.Reach, open doctor.OpenLiveFunc, node string, allNodes []string,
 ) (reloadResult, error) {
 	before, err := surveyAccounts(ctx, reach, allNodes)
 	if err != nil {
@@ -184,7 +184,7 @@ func selectServers(named []string, running []sys.Server) ([]string, error) {
 
 // reloadServer reloads one server, and waits until it has loaded its configuration, all nodes are ready, and the
 // clients have reconnected. The result records how long that took and how many clients were dropped.
-func reloadServer(ctx context.Context, c *term.Console, reach nodes.Reach, node string) (result reloadResult, err error) {
+func reloadServer(ctx context.Context, c dialog.Console, reach nodes.Reach, node string) (result reloadResult, err error) {
 	nc, err := reach.DialSysAt(ctx, node)
 	if err != nil {
 		return result, err

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -19,10 +20,10 @@ func TestStoppedRolloutGivesResumeCommand(t *testing.T) {
 	reason := bus.E(bus.Unavailable, "cannot continue: n2 is not ready")
 	err := withResumeHint(reason, "n2", "restart", Options{Inventory: "nodes.env", Endpoints: nodes.Reach{SysSeed: "sys.nk"}})
 	var e *bus.Error
-	if !errors.As(err, &e) || term.ExitCode(err) != term.ExitUnavailable ||
+	if !errors.As(err, &e) || clierr.ExitCode(err) != clierr.ExitUnavailable ||
 		!strings.Contains(err.Error(), "n2 is not ready") ||
 		!strings.Contains(e.Hint, "--inventory nodes.env --from n2 --yes --sys-seed sys.nk") {
-		t.Errorf("%v (exit %d)", err, term.ExitCode(err))
+		t.Errorf("%v (exit %d)", err, clierr.ExitCode(err))
 	}
 }
 

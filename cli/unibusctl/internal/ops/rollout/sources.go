@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/wording"
 )
@@ -23,7 +23,7 @@ const (
 // SourceCheck verifies the checksums on the nodes that another node is about to copy from. Comparing the replicas
 // isn't enough, because work queue and interest streams can only be compared by their counts.
 type SourceCheck struct {
-	*term.Console
+	dialog.Console
 	Stream        string // empty for all streams
 	AcceptsDamage bool   // --accept-corrupt-sources was given
 

@@ -5,11 +5,11 @@ import (
 	"slices"
 	"time"
 
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // DiskCertificates returns the status of the certificates on the nodes' disks. If dir isn't empty, it compares them
@@ -54,5 +54,5 @@ func PortCertificates(ctx context.Context, ports []remote.Port, dir pki.Dir, tim
 }
 
 func errorRow(source string, err error) pki.CertStatus {
-	return pki.CertStatus{Source: source, Role: "unknown", Severity: term.Unknown, Note: err.Error()}
+	return pki.CertStatus{Source: source, Role: "unknown", Severity: diag.Unknown, Note: err.Error()}
 }

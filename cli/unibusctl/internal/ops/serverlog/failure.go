@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 // failurePatterns match the log lines that can explain a failure, most informative first. The second one is for a
@@ -24,7 +24,7 @@ func FindFailure(lines []string) string {
 	for _, pattern := range failurePatterns {
 		for _, line := range slices.Backward(lines) {
 			if match := pattern.FindStringSubmatch(line); match != nil {
-				return term.OneLine(bus.RedactSecrets(match[1]))
+				return wording.OneLine(bus.RedactSecrets(match[1]))
 			}
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wording"
 )
 
 // maxIncludeDepth guards against a cycle of includes.
@@ -46,7 +46,7 @@ func checkLogSettings(ctx context.Context, h *remote.Host) error {
 				}
 				if hidesLines(key, value, h.IsLocal()) {
 					return bus.E(bus.Unavailable, "cannot read the log of node %s, because its nats-server is configured with %s: %s",
-						h.Name, key, term.OneLine(value)).
+						h.Name, key, wording.OneLine(value)).
 						WithHint("search that log for Violation, or remove the setting from nats.conf or local.conf")
 				}
 			}

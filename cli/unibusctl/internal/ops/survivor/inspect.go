@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -128,7 +128,7 @@ func (r *replacement) checkSilent(ctx context.Context, unstarted []newNode) erro
 // checkHosts checks the hosts of the nodes that have yet to start, and their network connections. It prints warnings,
 // and returns an error if a node wouldn't work there.
 func (r *replacement) checkHosts(ctx context.Context, f facts) error {
-	var findings term.Findings
+	var findings diag.Findings
 	ports := remote.PortCheck{Ports: remote.NeededPorts(r.inventory), Hosts: r.hosts}
 	for _, n := range f.unstarted() {
 		machine, err := n.Inspect(ctx, r.Now)
@@ -145,7 +145,7 @@ func (r *replacement) checkHosts(ctx context.Context, f facts) error {
 		}
 
 		// Missing backup tools are only a warning, so that they can't prolong the outage.
-		missingTools, err := machine.CheckBackupPrograms(ctx, r.inventory, term.Warning)
+		missingTools, err := machine.CheckBackupPrograms(ctx, r.inventory, diag.Warning)
 		if err != nil {
 			return err
 		}

@@ -6,13 +6,14 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/wording"
 )
@@ -47,7 +48,7 @@ type Result struct {
 
 // replacement is one run of Replace.
 type replacement struct {
-	*term.Console
+	dialog.Console
 	options   Options
 	gate      *rollout.HealthGate
 	inventory *inventory.Inventory
@@ -62,7 +63,7 @@ type replacement struct {
 
 // Replace shows the plan for replacing two lost nodes, asks for confirmation, carries the plan out and prints the
 // result. If it is interrupted, the same call continues.
-func Replace(ctx context.Context, c *term.Console, o Options) error {
+func Replace(ctx context.Context, c dialog.Console, o Options) error {
 	r, err := newReplacement(ctx, c, o)
 	if err != nil {
 		return err
@@ -91,7 +92,7 @@ func Replace(ctx context.Context, c *term.Console, o Options) error {
 }
 
 // newReplacement reads the inventory, and divides its nodes into the survivor and the new hosts. It contacts none.
-func newReplacement(ctx context.Context, c *term.Console, o Options) (*replacement, error) {
+func newReplacement(ctx context.Context, c dialog.Console, o Options) (*replacement, error) {
 	o.Cluster.StallTimeout = rollout.NewNodeTimeout
 	gate, err := rollout.NewHealthGate(c, o.Cluster)
 	if err != nil {
@@ -125,7 +126,7 @@ func newReplacement(ctx context.Context, c *term.Console, o Options) (*replaceme
 // the hosts that the inventory lists for them.
 func checkSuccessors(inv *inventory.Inventory, successors [2]Successor) error {
 	if successors[0].Node == successors[1].Node {
-		return term.Usagef("node %s is named twice", successors[0].Node)
+		return clierr.Usagef("node %s is named twice", successors[0].Node)
 	}
 	if len(inv.Nodes) != stream.Replicas {
 		return bus.E(bus.Conflict, "two nodes can be replaced together only in a cluster of three, but %s lists %d", inv.Path, len(inv.Nodes)).
@@ -138,7 +139,7 @@ func checkSuccessors(inv *inventory.Inventory, successors [2]Successor) error {
 			return err
 		}
 		if !inventory.IsLogin(s.Login) {
-			return term.Usagef("the ssh login %s is not in the form [USER@]HOST", wording.Quote(s.Login))
+			return clierr.Usagef("the ssh login %s is not in the form [USER@]HOST", wording.Quote(s.Login))
 		}
 		if _, host := inventory.SplitLogin(s.Login); host != old.SSHHost() {
 			return bus.E(bus.Conflict, "when two nodes are replaced, they must keep their addresses, but node %s is at %s, not %s", s.Node, old.SSHHost(), host).

@@ -8,12 +8,12 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/install"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -62,7 +62,7 @@ func (r *replacement) run(ctx context.Context, lock remote.Lock, f facts) error 
 	}
 
 	if err := r.finish(ctx, lock, recorded); err != nil {
-		return &term.OutcomeError{Err: err}
+		return &clierr.OutcomeError{Err: err}
 	}
 	return nil
 }

@@ -9,11 +9,11 @@ import (
 	"strings"
 
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // Heading returns a line that identifies the cluster that the settings point to, by its hosts. Commands that read no
@@ -55,7 +55,7 @@ func addressesOf(urls []string) string {
 // LocalInUse returns the local (single-host) cluster that the settings point to, or nil. It first tries the profile's
 // directory, and then UNIBUS_LOCAL, which a local cluster's env file sets. The profile's directory counts only if the
 // API URLs in use are the profile's, and UNIBUS_LOCAL only if they are those in UNIBUS_API_URL.
-func LocalInUse(console *term.Console, s Settings) *local.Cluster {
+func LocalInUse(console dialog.Console, s Settings) *local.Cluster {
 	// s.Reach.API holds the API URLs in use: the profile's, unless a flag or environment variable overrides them.
 	if slices.Equal(s.Reach.API, s.Profile.APIURLs) {
 		if cluster := local.Find(console, s.Profile.Dir); cluster != nil {
@@ -72,7 +72,7 @@ func LocalInUse(console *term.Console, s Settings) *local.Cluster {
 // InventoryInUse returns the inventory (the file that describes a cluster's nodes) of the cluster that s connects to,
 // or nil if it finds none. A candidate file must list one of the API addresses in s. It is for commands that always
 // connect as the profile says, and use an inventory only for extra information.
-func InventoryInUse(console *term.Console, s Settings) *inventory.Inventory {
+func InventoryInUse(console dialog.Console, s Settings) *inventory.Inventory {
 	for _, path := range []string{console.Getenv("UNIBUS_INVENTORY"), inventory.FileName, s.inventoryPath(console)} {
 		if inv, err := inventory.Read(path); err == nil && listsAny(inv, s.Reach.API) {
 			return inv
@@ -83,7 +83,7 @@ func InventoryInUse(console *term.Console, s Settings) *inventory.Inventory {
 
 // inventoryPath returns the path of the inventory that belongs to the settings, or "". It lets a profile work from any
 // directory.
-func (s Settings) inventoryPath(console *term.Console) string {
+func (s Settings) inventoryPath(console dialog.Console) string {
 	if inUse := LocalInUse(console, s); inUse != nil {
 		return inUse.InventoryFile()
 	}

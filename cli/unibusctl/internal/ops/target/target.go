@@ -11,12 +11,13 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // ErrOneMachine means that a command that needs a cluster on separate hosts (scope Deployed) was given a local cluster.
@@ -72,7 +73,7 @@ type Cluster struct {
 //  4. the profile's inventory
 //
 // It returns a usage error if the choice is ambiguous, as when an explicitly given profile is for another cluster.
-func Resolve(console *term.Console, s Settings, r Request) (*Cluster, error) {
+func Resolve(console dialog.Console, s Settings, r Request) (*Cluster, error) {
 	c := &Cluster{Files: r.Files, IsNamed: r.Inventory != ""}
 	switch requestedLocal := local.Find(console, r.LocalDir); {
 	case c.IsNamed: // c.Inventory was already copied with r.Files
@@ -101,7 +102,7 @@ func Resolve(console *term.Console, s Settings, r Request) (*Cluster, error) {
 //
 // Finally it settles c.LocalDir, the directory that holds the nodes if they are on this host. It may clear a value that
 // was meant for another cluster.
-func (c *Cluster) fillDefaults(console *term.Console) {
+func (c *Cluster) fillDefaults(console dialog.Console) {
 	inventoryDir := filepath.Dir(c.Inventory)
 	c.Secrets = cmp.Or(c.Secrets, filepath.Join(inventoryDir, "secrets"))
 	c.PKI = cmp.Or(c.PKI, filepath.Join(inventoryDir, "pki"))
@@ -139,9 +140,9 @@ func (c *Cluster) check(s Settings, localInUse *local.Cluster, scope Scope) erro
 		}
 		problem := fmt.Sprintf("the profile %s is for the cluster at %s, but %s is for %s",
 			s.Profile.Name, addressesOf(s.Profile.APIURLs), c.Inventory, c.describe())
-		return &term.UsageError{Problem: problem, Next: next}
+		return &clierr.UsageError{Problem: problem, Next: next}
 	case differsFromLocal && !c.IsNamed && scope == AnyCluster: // the inventory was only found here, not named by the user
-		return term.Usagef("your profile is for the cluster in %s, but %s in the current directory is for another cluster: "+
+		return clierr.Usagef("your profile is for the cluster in %s, but %s in the current directory is for another cluster: "+
 			"choose one with --inventory FILE",
 			localInUse.ShortDir(), inventory.FileName)
 	case c.Local != nil && scope == Deployed:

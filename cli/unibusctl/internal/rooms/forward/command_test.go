@@ -13,7 +13,7 @@ import (
 func TestFailureShowsEndOfOutput(t *testing.T) {
 	f, stdout, m := newTestForwarder(t, `echo step 1; seq 30000 >&2; echo "the real error" >&2; exit 65`)
 	stderr := &bytes.Buffer{}
-	f.Err = term.NewScreen(stderr)
+	f.Console.(*term.Console).Err = term.NewScreen(stderr)
 	err := f.RunOnce(t.Context(), m, "alice")
 	if err == nil || err.Error() != "exit status 65: the real error" {
 		t.Fatalf("the error is %v", err)
@@ -32,7 +32,7 @@ func TestCutOutputIsReported(t *testing.T) {
 		"65536": "", "65540": "WARNING: the command's stdout was truncated at 64 KiB (4 bytes omitted); redirect it to a file to keep all of it\n",
 	} {
 		f, out, m := newTestForwarder(t, "head -c "+size+" /dev/zero | tr '\\0' x")
-		f.Quiet = true
+		f.Invoked().Quiet = true
 		err := f.RunOnce(t.Context(), m, "alice")
 		if rest, ok := strings.CutPrefix(out.String(), strings.Repeat("x", 65536)); err != nil || !ok || rest != want {
 			t.Errorf("%s bytes: %v: %.200q", size, err, rest)

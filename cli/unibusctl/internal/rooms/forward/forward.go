@@ -16,9 +16,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/supervisor"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 const (
@@ -32,7 +32,7 @@ const (
 
 // Forwarder runs a command for each message. Deliver and the methods for the cursor are not safe for concurrent use.
 type Forwarder struct {
-	*term.Console
+	dialog.Console
 	Command    string         // shell command, run with /bin/sh
 	Environ    []string       // the command's environment, without the per-message variables
 	Timeout    time.Duration  // limit for one run, after which the command is killed and counts as failed

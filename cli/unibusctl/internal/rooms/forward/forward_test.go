@@ -24,7 +24,7 @@ import (
 func newTestForwarder(t *testing.T, command string) (f *Forwarder, out *bytes.Buffer, m client.Message) {
 	t.Helper()
 	out = &bytes.Buffer{}
-	c := &term.Console{Out: term.NewScreen(out), Err: term.NewScreen(out), Now: time.Now, Getenv: func(string) string { return "" }}
+	c := &term.Console{Out: term.NewScreen(out), Err: term.NewScreen(out), Clock: time.Now, Env: func(string) string { return "" }}
 	pair, err := nkeys.CreateUser(nkeys.AlgEd25519)
 	if err != nil {
 		t.Fatal(err)
@@ -67,7 +67,7 @@ func TestHookDocumentIsNotForwarded(t *testing.T) {
 func TestNoRedeliveryWhenOutputFails(t *testing.T) {
 	f, out, m := newTestForwarder(t, `echo run >> "$RUNS"; echo done`)
 	runs := filepath.Join(t.TempDir(), "runs")
-	f.Environ, f.Out = append(f.Environ, "RUNS="+runs), term.NewScreen(fullDiskWriter{})
+	f.Environ, f.Console.(*term.Console).Out = append(f.Environ, "RUNS="+runs), term.NewScreen(fullDiskWriter{})
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	if err := f.Deliver(ctx, m, "alice"); err != nil || !strings.Contains(out.String(), "no space left") {

@@ -10,7 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -41,7 +41,7 @@ var errLeaseLost = errors.New("another process has taken over this forwarder")
 // and a duplicate is better than a lost message. For the same reason, a process that cannot write starts working
 // if the record shows no active worker.
 type Lease struct {
-	*term.Console
+	dialog.Console
 	API      *client.Client
 	Room     bus.RoomID
 	Name     bus.HookName

@@ -8,7 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -20,7 +20,7 @@ const stallReportInterval = 5 * time.Second
 //
 // A user's processes in one room share the record. If one of them removes it, another that is still stalled writes it again.
 type StallReporter struct {
-	*term.Console
+	dialog.Console
 	API      *client.Client
 	Room     bus.RoomID
 	WorkerID string // identifies this process, as MACHINE/PROCESS

@@ -6,8 +6,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // MaxAlertHistory is the maximum number of recent messages that are replayed to rebuild a room's alert state.
@@ -76,14 +76,14 @@ func (s *Session) loadAlerts(ctx context.Context, r *client.Room, now func() tim
 		return nil, err
 	}
 
-	reqCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+	reqCtx, cancel := s.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 	next, _, err := r.Cursor(reqCtx, client.FromNow()) // the sequence number that the room's next message will get
 	if err != nil {
 		return nil, err
 	}
 
-	state, isComplete, err := ReplayAlerts(ctx, s.API, r, next-1, term.ChangeTimeout)
+	state, isComplete, err := ReplayAlerts(ctx, s.API, r, next-1, dialog.ChangeTimeout)
 	if err != nil {
 		return nil, err
 	}
@@ -160,7 +160,7 @@ func (s *Session) ChangeAlerts(
 			return err
 		}
 
-		ctx, cancel := s.WithTimeout(ctx, term.ChangeTimeout)
+		ctx, cancel := s.WithTimeout(ctx, dialog.ChangeTimeout)
 		defer cancel()
 		change.Seq, err = PublishAll(ctx, r, state.Messages(act, change.Alerts))
 		return err
@@ -186,7 +186,7 @@ func (s *Session) PublishAlert(ctx context.Context, id bus.RoomID, out client.Ou
 			return err
 		}
 
-		ctx, cancel := s.WithTimeout(ctx, term.ChangeTimeout)
+		ctx, cancel := s.WithTimeout(ctx, dialog.ChangeTimeout)
 		defer cancel()
 		m.Seq, err = r.PublishAsync(ctx, out).Wait(ctx)
 		return err

@@ -17,13 +17,15 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/diag"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // checkReport is the JSON output of unibusctl check.
 type checkReport struct {
-	Status       term.Severity `json:"status"`
+	Status       diag.Severity `json:"status"`
 	Room         bus.RoomID    `json:"room"`
 	Sent         uint64        `json:"sent"`
 	Stored       uint64        `json:"stored"`
@@ -71,14 +73,14 @@ type CheckOptions struct {
 // ValidateCheckOptions returns a usage error if rate, size or duration are out of range.
 func ValidateCheckOptions(o CheckOptions) error {
 	if o.Rate < 1 || o.Rate > 10_000 || o.Size < checkHeaderSize || o.Size > MaxMessageSize/2 || o.Duration <= 0 {
-		return term.Usagef("--rate must be 1 to 10000, --size must be %d to %d bytes, and --duration must be positive", checkHeaderSize, MaxMessageSize/2)
+		return clierr.Usagef("--rate must be 1 to 10000, --size must be %d to %d bytes, and --duration must be positive", checkHeaderSize, MaxMessageSize/2)
 	}
 	return nil
 }
 
 // checker holds the state of one call to Session.Check.
 type checker struct {
-	*term.Console
+	Console
 	CheckOptions
 	session     *Session
 	subscribers []*nodeSubscriber
@@ -104,12 +106,12 @@ type nodeSubscriber struct {
 }
 
 // Check tests delivery: it publishes numbered messages to a room, subscribes on each node, and reports lost, duplicated and
-// reordered messages. The returned error is a *term.CheckResult.
+// reordered messages. The returned error is a *diag.CheckResult.
 func (s *Session) Check(ctx context.Context, o CheckOptions) error {
 	c := &checker{Console: s.Console, CheckOptions: o, session: s}
 	report, err := c.run(ctx)
 	if err != nil {
-		return &term.CheckResult{Code: int(term.Unknown), Line: "UNKNOWN: " + err.Error()}
+		return &diag.CheckResult{Code: int(diag.Unknown), Line: "UNKNOWN: " + err.Error()}
 	}
 
 	intactNodes := 0
@@ -132,7 +134,7 @@ func (s *Session) Check(ctx context.Context, o CheckOptions) error {
 		return err
 	}
 
-	return &term.CheckResult{
+	return &diag.CheckResult{
 		Code: int(report.Status),
 		Line: fmt.Sprintf("%s: sent %d in %.0f s, stored %d, answers p50 %.1f ms, p99 %.1f ms, at most %.0f ms; %d of %d nodes received all",
 			strings.ToUpper(report.Status.String()), report.Sent, report.DurationSecs, report.Stored, report.AckP50MS, report.AckP99MS, report.AckMaxMS, intactNodes, len(report.Nodes)),
@@ -200,7 +202,7 @@ func (c *checker) prepareRoom(ctx context.Context) (cleanUp func() bool, err err
 	}
 
 	c.Room = bus.RoomID("check-" + c.runID)
-	reqCtx, cancel := c.WithTimeout(ctx, term.ChangeTimeout)
+	reqCtx, cancel := c.WithTimeout(ctx, dialog.ChangeTimeout)
 	defer cancel()
 	room := bus.NewRoom{
 		Room:    c.Room,
@@ -235,7 +237,7 @@ func (c *checker) prepareRoom(ctx context.Context) (cleanUp func() bool, err err
 }
 
 func (c *checker) openRoom(ctx context.Context, conn *client.Conn) (*client.Room, error) {
-	reqCtx, cancel := c.WithTimeout(ctx, term.ReadTimeout)
+	reqCtx, cancel := c.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 	r, err := conn.Room(reqCtx, c.Room)
 	if err == nil && !r.Durable() {
@@ -268,7 +270,7 @@ func (c *checker) subscribeOnNode(ctx context.Context, natsURL, apiURL string) *
 		return fail(err)
 	}
 
-	reqCtx, cancel := c.WithTimeout(ctx, term.ReadTimeout)
+	reqCtx, cancel := c.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 	if subscriber.sub, err = room.Subscribe(reqCtx, client.SubscribeOptions{Topic: "check." + c.runID}, subscriber.handleMessage); err != nil {
 		return fail(err)
@@ -446,7 +448,7 @@ func (c *checker) fillReport(report *checkReport) {
 	report.AckP99MS = percentileMS(.99)
 	report.AckMaxMS = percentileMS(1)
 	if report.Stored < report.Sent {
-		report.Status = term.Critical
+		report.Status = diag.Critical
 	}
 
 	for _, subscriber := range c.subscribers {
@@ -461,9 +463,9 @@ func (c *checker) fillReport(report *checkReport) {
 
 		switch {
 		case node.Lost+node.Duplicated+node.Reordered > 0:
-			report.Status = term.Critical
+			report.Status = diag.Critical
 		case !node.Reached, node.LongestGapMS > float64(c.MaxGap.Milliseconds()):
-			report.Status = report.Status.Worse(term.Warning)
+			report.Status = report.Status.Worse(diag.Warning)
 		}
 		report.Nodes = append(report.Nodes, node)
 	}

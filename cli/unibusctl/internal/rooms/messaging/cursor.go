@@ -7,11 +7,11 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 )
 
 // warnGap warns the user about a range of messages that will not be delivered.
-func warnGap(c *term.Console, g client.Gap) {
+func warnGap(c Console, g client.Gap) {
 	if g.Reason == client.GapLost {
 		warnMissed(c, g.Err())
 		return
@@ -20,8 +20,8 @@ func warnGap(c *term.Console, g client.Gap) {
 }
 
 // warnMissed prints a warning that messages were missed. It does so even with --quiet, because nothing else reveals the loss.
-func warnMissed(c *term.Console, why error) {
-	if c.Quiet {
+func warnMissed(c Console, why error) {
+	if c.Invoked().Quiet {
 		c.WarnAlways("%v", why)
 		return
 	}
@@ -52,7 +52,7 @@ func (s *Session) historyQuery(ctx context.Context, id bus.RoomID, from From) (c
 		return from.query, nil // without the cursor's time, a restore can't be detected
 	}
 
-	ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+	ctx, cancel := s.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 
 	// RewindCursor returns next unchanged unless the room has been restored since.

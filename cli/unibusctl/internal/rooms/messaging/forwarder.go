@@ -7,8 +7,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/rooms/forward"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // ForwarderOptions configures a forwarder with failover: one worker is active, and the others stand by.
@@ -81,7 +82,7 @@ func (s *Session) WithLease(
 // Such a forwarder may be new, or may have lost its position, and only the user knows which of the stored messages it has
 // delivered. So if from is the zero value, it is an error for the room to have any.
 func (s *Session) firstCursor(ctx context.Context, r *client.Room, from From) (next uint64, at time.Time, err error) {
-	ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+	ctx, cancel := s.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 
 	next, at, err = r.Cursor(ctx, from.start) // the zero value is the end of the room
@@ -94,7 +95,7 @@ func (s *Session) firstCursor(ctx context.Context, r *client.Room, from From) (n
 		return 0, time.Time{}, err
 	}
 	if len(oldest) > 0 && oldest[0].Seq < next {
-		return 0, time.Time{}, &term.UsageError{
+		return 0, time.Time{}, &clierr.UsageError{
 			Problem: fmt.Sprintf("the forwarder has no saved position, and room %s already has messages (%d to %d), so you must say where to start",
 				r.ID(), oldest[0].Seq, next-1),
 			Next: "add --from start to forward them all, --from SEQUENCE to begin with one of them, or --from now to skip them",

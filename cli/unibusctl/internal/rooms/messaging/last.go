@@ -5,13 +5,13 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 )
 
 // Last prints the newest message of a topic. With raw, it prints only the payload.
 func (s *Session) Last(ctx context.Context, id bus.RoomID, topic string, raw bool) error {
 	return s.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
-		ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+		ctx, cancel := s.WithTimeout(ctx, dialog.ReadTimeout)
 		defer cancel()
 
 		m, found, err := r.Last(ctx, topic)

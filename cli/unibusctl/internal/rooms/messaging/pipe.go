@@ -10,7 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/wording"
 )
 
@@ -88,7 +88,7 @@ func (s *Session) Pipe(ctx context.Context, requestedRooms []PipeRoom, responder
 		Session: s, conn: conn, requestedRooms: requestedRooms, subs: map[bus.RoomID]*client.RoomSubscription{},
 		archived: map[bus.RoomID]bool{}, responder: responder, requestSubs: map[bus.RoomID]*client.Subscription{},
 	}
-	reqCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+	reqCtx, cancel := s.WithTimeout(ctx, dialog.ReadTimeout)
 	me, err := s.API.Me(reqCtx)
 	cancel()
 	if err != nil {
@@ -146,7 +146,7 @@ func (p *pipe) unsubscribeArchived(ctx context.Context, accessible map[bus.RoomI
 			continue
 		}
 
-		reqCtx, cancel := p.WithTimeout(ctx, term.ReadTimeout)
+		reqCtx, cancel := p.WithTimeout(ctx, dialog.ReadTimeout)
 		room, err := p.API.Room(reqCtx, id)
 		cancel()
 		if err == nil && room.Status == bus.RoomArchived {
@@ -161,7 +161,7 @@ func (p *pipe) unsubscribeArchived(ctx context.Context, accessible map[bus.RoomI
 
 // subscribeRoom subscribes to all topics of a room from its start position, and prints the messages as they arrive.
 func (p *pipe) subscribeRoom(ctx context.Context, wanted PipeRoom) error {
-	subscribeCtx, cancel := p.WithTimeout(ctx, term.ReadTimeout)
+	subscribeCtx, cancel := p.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 
 	r, err := p.conn.Room(subscribeCtx, wanted.Room)
@@ -282,7 +282,7 @@ func (pp *pipePublisher) publishLine(ctx context.Context, lineNumber int, line s
 	pp.lastSent[roomID] = thisLineSent
 
 	pp.inFlightSlots <- struct{}{} // blocks only briefly: each line has a timeout
-	ctx, cancel := p.WithTimeout(ctx, term.ChangeTimeout)
+	ctx, cancel := p.WithTimeout(ctx, dialog.ChangeTimeout)
 	pp.inFlight.Go(func() {
 		defer func() { cancel(); <-pp.inFlightSlots }()
 		if previousLineSent != nil {

@@ -8,7 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 )
 
 const (
@@ -107,7 +107,7 @@ func (p *pipe) subscribeRequests(ctx context.Context, grant bus.RoomGrant) error
 		return nil
 	}
 
-	subscribeCtx, cancel := p.WithTimeout(ctx, term.ReadTimeout)
+	subscribeCtx, cancel := p.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 	r, err := p.conn.Room(subscribeCtx, grant.Room)
 	if err != nil {

@@ -5,7 +5,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/wording"
 )
 
@@ -55,7 +55,7 @@ func (s *Session) readQueues(ctx context.Context, conn *client.Conn, id bus.Room
 			continue // a state room keeps only each topic's latest message, so it has no queues
 		}
 
-		readCtx, cancel := s.WithTimeout(ctx, term.ChangeTimeout)
+		readCtx, cancel := s.WithTimeout(ctx, dialog.ChangeTimeout)
 		queues, err := r.Queues(readCtx)
 		cancel()
 		if err != nil {
@@ -69,7 +69,7 @@ func (s *Session) readQueues(ctx context.Context, conn *client.Conn, id bus.Room
 // listQueueRooms returns the user's rooms that can have queues: those that are durable and not encrypted. It omits
 // rooms in which the user is limited to some topics, and so can't see queues, and prints a notice about them.
 func (s *Session) listQueueRooms(ctx context.Context) (rooms []bus.RoomID, err error) {
-	ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+	ctx, cancel := s.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 
 	me, err := s.API.Me(ctx)

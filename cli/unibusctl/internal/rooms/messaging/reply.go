@@ -9,8 +9,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/rooms/forward"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 const (
@@ -57,7 +57,7 @@ func (s *Session) Reply(ctx context.Context, o ReplyOptions) error {
 // handlers before returning.
 func (r *responder) run(ctx context.Context, onSubscribed func()) error {
 	queued := make(chan client.Message, maxWaitingRequests)
-	subscribeCtx, cancel := r.WithTimeout(ctx, term.ReadTimeout)
+	subscribeCtx, cancel := r.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 	sub, err := r.room.SubscribeRequests(subscribeCtx, r.opts.ResponderOptions, func(m client.Message) {
 		select {

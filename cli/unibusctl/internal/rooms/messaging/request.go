@@ -47,7 +47,7 @@ func (s *Session) Request(ctx context.Context, o RequestOptions) error {
 					WithHint("check the topic, and that its responder is running. To see who is connected, as an owner: unibusctl room members %s --presence", o.Room)
 			}
 			if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-				return bus.E(bus.Unavailable, "no response within %s: %w", bus.BriefDuration(cmp.Or(s.Timeout, defaultRequestTimeout)), err).
+				return bus.E(bus.Unavailable, "no response within %s: %w", bus.BriefDuration(cmp.Or(s.Invoked().Timeout, defaultRequestTimeout)), err).
 					WithHint("if the responder is slow, wait longer with --timeout, up to 1m")
 			}
 
@@ -87,12 +87,12 @@ func summarizeResponses(count, wanted, failed int, lastFailure error) error {
 // payload, for use in scripts. With --json, it always prints the whole response as one JSON line.
 func (s *Session) printResponse(ctx context.Context, m client.Message, names *syncMemberCache, payloadOnly bool) error {
 	switch {
-	case s.JSON:
+	case s.Invoked().JSON:
 		return s.PrintJSONLine(newLiveMessage(m, names.lookup(ctx, m.Sender)))
 	case payloadOnly && s.IsPretty() && len(m.Data) > 0 && !bytes.HasSuffix(m.Data, []byte("\n")):
-		return s.Out.WriteDocument(append(m.Data, '\n')) // end the line on a terminal
+		return s.WriteDocument(append(m.Data, '\n')) // end the line on a terminal
 	case payloadOnly:
-		return s.Out.WriteDocument(m.Data)
+		return s.WriteDocument(m.Data)
 	}
 
 	heading := "(unnamed)"

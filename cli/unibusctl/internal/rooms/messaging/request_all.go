@@ -12,7 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/wording"
 )
 
@@ -57,7 +57,7 @@ func (s *Session) RequestAll(ctx context.Context, o RequestOptions) error {
 // loadExpectedResponders returns the usernames of the machine users that should respond to a request, by nkey. It fails
 // if there are none.
 func (s *Session) loadExpectedResponders(ctx context.Context, o RequestOptions) (map[string]bus.Handle, error) {
-	ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+	ctx, cancel := s.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 
 	machines, err := s.API.Responders(ctx, o.Room, o.Topic)
@@ -144,7 +144,7 @@ func (s *Session) collectResponses(
 // reportSummary prints which machine users didn't respond to a request or were skipped. It returns an error if any user
 // didn't respond or reported a failure.
 func (s *Session) reportSummary(room bus.RoomID, summary requestSummary) error {
-	if s.JSON {
+	if s.Invoked().JSON {
 		if err := s.PrintJSONLine(summary); err != nil {
 			return err
 		}

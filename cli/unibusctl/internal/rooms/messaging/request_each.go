@@ -9,7 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 )
 
 // A request reaches everybody who subscribes to its topic, and no header could keep other clients from
@@ -59,7 +59,7 @@ func (s *Session) RequestEach(ctx context.Context, o RequestOptions, batch Batch
 // loadTargets returns the machine users to which RequestEach sends a request, sorted by username. They are the room's
 // active machine users that may publish and may read their own request's topic. It fails if there are none.
 func (s *Session) loadTargets(ctx context.Context, o RequestOptions) (targets []requestTarget, err error) {
-	ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+	ctx, cancel := s.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 
 	members, err := s.API.Members(ctx, o.Room, false /* include former members */)

@@ -8,7 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -112,7 +112,7 @@ func (m *memberCache) loadUnknown(ctx context.Context, key bus.UserKey) error {
 // load adds the current and former members that match query to the cache. A query for all users replaces the cache's
 // contents.
 func (m *memberCache) load(ctx context.Context, query client.MemberQuery) error {
-	ctx, cancel := m.WithTimeout(ctx, term.ReadTimeout)
+	ctx, cancel := m.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 
 	query.All = true // include former members

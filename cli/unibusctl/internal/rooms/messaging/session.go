@@ -13,7 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/wording"
 )
 
@@ -22,7 +22,7 @@ const MaxMessageSize = 1 << 20
 
 // Session holds what a command needs to publish and subscribe as one user.
 type Session struct {
-	*term.Console
+	Console
 	API  *client.Client
 	Keys *client.Keys // keys of encrypted rooms
 	// Dial connects to the configured servers. configure may adjust the configuration first.
@@ -104,7 +104,7 @@ const outageWarningDelay = time.Second
 // outageReporter prints warnings about connection outages that affect the user. The client package calls its methods one at a
 // time.
 type outageReporter struct {
-	*term.Console
+	Console
 	cancel         context.CancelCauseFunc
 	subscribedRoom atomic.Pointer[client.Room] // the subscribed room, whose messages are missed meanwhile; nil: none
 
@@ -219,7 +219,7 @@ func (s *Session) resolveFrom(ctx context.Context, r *client.Room, from From) (F
 		return from, nil
 	}
 
-	ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+	ctx, cancel := s.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 	next, _, err := r.Cursor(ctx, client.FromNow())
 	if err != nil || seq <= next {
@@ -243,7 +243,7 @@ const maxInFlightLines = 128
 // Publish sends one message to a room, waits until the servers have accepted it, and prints a receipt.
 func (s *Session) Publish(ctx context.Context, id bus.RoomID, o client.OutgoingMessage) error {
 	return s.withRoomAndDisconnect(ctx, id, (*client.Conn).CloseNow, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
-		ctx, cancel := s.WithTimeout(ctx, term.ChangeTimeout)
+		ctx, cancel := s.WithTimeout(ctx, dialog.ChangeTimeout)
 		defer cancel()
 
 		err := s.awaitAck(ctx, r, r.PublishAsync(ctx, o))
@@ -257,7 +257,7 @@ func (s *Session) Publish(ctx context.Context, id bus.RoomID, o client.OutgoingM
 // PublishQuietly is like Publish, but prints nothing.
 func (s *Session) PublishQuietly(ctx context.Context, id bus.RoomID, o client.OutgoingMessage) error {
 	return s.withRoomAndDisconnect(ctx, id, (*client.Conn).CloseNow, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
-		ctx, cancel := s.WithTimeout(ctx, term.ChangeTimeout)
+		ctx, cancel := s.WithTimeout(ctx, dialog.ChangeTimeout)
 		defer cancel()
 		_, err := r.PublishAsync(ctx, o).Wait(ctx)
 		return err
@@ -438,7 +438,7 @@ func (p *linePublisher) drain(ctx context.Context, limit int) error {
 // awaitAck waits until the servers have accepted a published message, and prints a warning with the reason if that is
 // slow. It then prints a receipt: as JSON with --json, and otherwise only for a durable room.
 func (s *Session) awaitAck(ctx context.Context, r *client.Room, future *client.PublishFuture) error {
-	warnCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+	warnCtx, cancel := s.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 
 	seq, err := future.Wait(warnCtx)
@@ -457,7 +457,7 @@ func (s *Session) awaitAck(ctx context.Context, r *client.Room, future *client.P
 	}
 
 	switch {
-	case s.JSON:
+	case s.Invoked().JSON:
 		return s.PrintJSONLine(receipt)
 	case future.WasAlreadyStored() && s.IsPretty(): // the notice above is enough
 	case r.Durable() && s.IsPretty():

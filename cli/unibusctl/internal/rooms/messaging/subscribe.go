@@ -13,9 +13,10 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/wire/wildcard"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/cli/unibusctl/internal/rooms/forward"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -114,7 +115,7 @@ func (s *Session) subscribeOnce(ctx context.Context, opts SubscribeOptions) (sta
 			forwarder != nil && forwarder.CursorFile != "" && savedNext > 0 && // the position came from a cursor file
 			savedAt.IsZero() && // and has no time
 			bus.CodeOf(err) == bus.Conflict {
-			return &term.UsageError{
+			return &clierr.UsageError{
 				Problem: err.Error(), Next: bus.Command("rm %s, then run the command again with --from set to the time of the backup", forwarder.CursorFile),
 			}
 		}
@@ -142,7 +143,7 @@ func (s *Session) consume(
 	handled, done := 0, false // accessed only by the subscription's callback
 	result := make(chan error, 1)
 
-	subscribeCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+	subscribeCtx, cancel := s.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 	sub, err := r.Subscribe(subscribeCtx, opts, func(m client.Message) {
 		if done {
@@ -330,7 +331,7 @@ func (s *Session) FindNewest(
 	ctx context.Context, r *client.Room, filter Filter, match func(client.Message) bool,
 	limit int) (found []client.Message, err error,
 ) {
-	reqCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+	reqCtx, cancel := s.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 
 	// The messages left to search have sequence numbers from first up to, but excluding, end.
@@ -391,7 +392,7 @@ func (s *Session) readStored(
 		// maxHistoryPage. query.After is the last sequence number read so far.
 		for pageSize := min(cmp.Or(query.Limit, maxHistoryPage), maxHistoryPage); query.After+1 < end; pageSize = min(4*pageSize, maxHistoryPage) {
 			query.Limit = int(min(uint64(pageSize), end-1-query.After)) // don't ask for more than is left before end
-			reqCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+			reqCtx, cancel := s.WithTimeout(ctx, dialog.ReadTimeout)
 			page, gaps, err := r.HistoryPage(reqCtx, query)
 			cancel()
 			if err != nil {
@@ -474,7 +475,7 @@ func (s *Session) printMessage(m client.Message, sender bus.MemberInfo) error {
 		messageTime = s.Now().UTC()
 	}
 
-	if !s.JSON {
+	if !s.Invoked().JSON {
 		senderName := cmp.Or(sender.DisplayName(), m.Sender.NKey())
 		text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data) // leave out a webhook's original document
 		heading := fmt.Sprintf("%s %s %s:", wording.FormatTime(&messageTime), senderName, m.Topic)

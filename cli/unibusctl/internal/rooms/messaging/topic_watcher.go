@@ -4,18 +4,17 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // topicWatcher warns when the user loses access to topics of a room. A subscription then continues with the remaining
 // topics, so nothing else would show that it skips messages. The client package never calls handleRooms concurrently.
 type topicWatcher struct {
-	*term.Console
+	Console
 	rooms           []bus.RoomID // nil: all
 	lastPermissions map[bus.RoomID]*bus.TopicPermissions
 }
 
-func newTopicWatcher(c *term.Console, rooms ...bus.RoomID) *topicWatcher {
+func newTopicWatcher(c Console, rooms ...bus.RoomID) *topicWatcher {
 	return &topicWatcher{Console: c, rooms: rooms, lastPermissions: map[bus.RoomID]*bus.TopicPermissions{}}
 }
 

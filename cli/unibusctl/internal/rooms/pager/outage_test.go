@@ -13,14 +13,15 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/rooms/ntfy"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // Without the cluster, the notice goes to whoever is on call by the expiries that are known. It rings once, and has no button.
 func TestOutageNoticeHonoursExpiries(t *testing.T) {
 	lapses := func(m *bus.MemberInfo) { m.UserExpiresAt = new(testStart.Add(2 * time.Hour)) }
 	s := newSimulation(t, newRoster(writer("ann", until(time.Hour)), writer("bob", lapses), writer("cat")))
-	s.Now = func() time.Time { return s.clock }
-	p := newPager(s.Console, nil, s.opts)
+	s.Session.(*term.Console).Clock = func() time.Time { return s.clock }
+	p := newPager(s.Session, nil, s.opts)
 	p.persistent.Roster = s.members
 	p.status.setActive(func(error) {})
 	var o outage

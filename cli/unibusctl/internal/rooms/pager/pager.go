@@ -21,10 +21,10 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
 	"unibus.internal/cli/unibusctl/internal/rooms/ntfy"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // requestTimeout limits API requests. It is short, so that pages are barely delayed when the cluster has no quorum.
@@ -48,7 +48,7 @@ type Options struct {
 
 // pager is the state of one call of Run.
 type pager struct {
-	*term.Console
+	dialog.Session
 	opts     Options
 	api      *client.Client
 	channels *channels
@@ -128,9 +128,9 @@ func Run(ctx context.Context, session *messaging.Session, o Options) error {
 
 // newPager returns a pager, which notifies the people on call about a room's alerts. It hasn't connected or loaded its
 // saved state yet.
-func newPager(c *term.Console, api *client.Client, o Options) *pager {
+func newPager(c dialog.Session, api *client.Client, o Options) *pager {
 	p := &pager{
-		Console: c, opts: o, api: api, status: &status{Console: c}, persistent: newPersistentState(),
+		Session: c, opts: o, api: api, status: &status{Session: c}, persistent: newPersistentState(),
 		buttonPressQueued: make(chan struct{}, 1), // signals that someone has pressed a notification's button
 		listenersChanged:  make(chan struct{}, 1),
 		notes:             make(chan string, maxQueuedNotes), // texts to publish in the room

@@ -9,9 +9,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/cli/unibusctl/internal/rooms/ntfy"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 const (
@@ -54,7 +54,7 @@ type cluster interface {
 
 // scheduler decides who is paged for which alerts, and when. Only one goroutine uses it.
 type scheduler struct {
-	*term.Console
+	dialog.Session
 	opts     Options
 	cluster  cluster
 	channels *channels
@@ -74,9 +74,9 @@ type scheduler struct {
 
 // newScheduler returns a scheduler with no alerts, and with one lane (paging state) for each kind of notification.
 // pager is the key of the pager's own user.
-func newScheduler(c *term.Console, o Options, pager bus.UserKey, cl cluster, ch *channels) *scheduler {
+func newScheduler(c dialog.Session, o Options, pager bus.UserKey, cl cluster, ch *channels) *scheduler {
 	s := &scheduler{
-		Console: c, opts: o, cluster: cl, channels: ch, now: ch.now, state: alerts.State{Pager: pager},
+		Session: c, opts: o, cluster: cl, channels: ch, now: ch.now, state: alerts.State{Pager: pager},
 		byKey: map[alertKey]*trackedAlert{}, lanes: map[string]*lane{}, pendingRecordIDs: map[string]bool{},
 	}
 	for _, kind := range []string{kindPage, kindRequest, kindInfo} {

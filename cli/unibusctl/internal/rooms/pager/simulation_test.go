@@ -20,6 +20,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/cli/unibusctl/internal/rooms/forward"
 	"unibus.internal/cli/unibusctl/internal/rooms/ntfy"
@@ -58,7 +59,7 @@ func newRoster(members ...bus.MemberInfo) roster {
 
 func newConsole(w io.Writer) *term.Console {
 	out := term.NewScreen(w)
-	return &term.Console{Out: out, Err: out, Now: time.Now, Getenv: func(string) string { return "" }}
+	return &term.Console{Out: out, Err: out, Clock: time.Now, Env: func(string) string { return "" }}
 }
 
 // received is a message that ntfy has accepted.
@@ -108,7 +109,7 @@ func newSimulation(t *testing.T, members roster, edits ...func(*Options)) *simul
 }
 
 // start replaces the scheduler with a new one, which reads the room as a standby worker would.
-func (s *simulation) start(console *term.Console, o Options) {
+func (s *simulation) start(console dialog.Session, o Options) {
 	channels := newPager(console, nil, o).channels
 	channels.now = func() time.Time { return s.clock }
 	s.scheduler = newScheduler(console, o, pagerKey, s, channels)
@@ -119,7 +120,7 @@ func (s *simulation) start(console *term.Console, o Options) {
 	}
 }
 
-func (s *simulation) failOver() { s.start(s.Console, s.opts) }
+func (s *simulation) failOver() { s.start(s.Session, s.opts) }
 
 func (s *simulation) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	body, _ := io.ReadAll(r.Body)

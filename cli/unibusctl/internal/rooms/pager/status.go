@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 )
 
 // check identifies one of the pager's health checks, all of which must pass for its status to be "works". The constants are
@@ -29,7 +29,7 @@ const (
 // status tracks the results of the pager's health checks. It logs changes and reports them to the cluster, through the pager's
 // lease record. It is safe for concurrent use.
 type status struct {
-	*term.Console
+	dialog.Session
 
 	mu       sync.Mutex
 	problems [checkCount]error

@@ -60,7 +60,7 @@ func (p *pager) work(ctx context.Context, room *client.Room, next uint64, at tim
 		pager: p, room: room, ownersByRoom: map[bus.RoomID][]bus.Handle{}, lookedUpAt: map[bus.UserKey]time.Time{},
 		publishedRequests: map[string]bool{}, handledPresses: map[verifiedPress]bool{},
 	}
-	w.scheduler = newScheduler(p.Console, p.opts, p.api.Key(), w, p.channels)
+	w.scheduler = newScheduler(p.Session, p.opts, p.api.Key(), w, p.channels)
 
 	// Clear the problems left from an earlier turn as the active pager, and start reporting the status in the lease
 	// record.

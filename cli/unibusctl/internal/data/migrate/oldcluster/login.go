@@ -23,7 +23,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/internal/wording"
 )
 
@@ -83,7 +83,7 @@ func (s Source) Resolve(contextDir string) (login Login, err error) {
 	login.settings.CA = cmp.Or(s.CA, login.settings.CA)
 
 	if len(login.servers()) == 0 {
-		return login, term.Usagef("--from needs a URL such as USER:PASSWORD@HOST:4222, or a nats CLI context. " +
+		return login, clierr.Usagef("--from needs a URL such as USER:PASSWORD@HOST:4222, or a nats CLI context. " +
 			"Percent-encode special characters in the password: '/' as %%2F, '?' as %%3F, '#' as %%23, '%%' as %%25 and ',' as %%2C")
 	}
 	return login, nil

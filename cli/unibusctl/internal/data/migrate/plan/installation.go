@@ -12,7 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/access"
-	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 )
 
 // planInstallation builds the access file's record of the old NATS installation that is being migrated. "unibusctl
@@ -48,7 +48,7 @@ func (p *planner) planInstallation() error {
 	}
 	for _, name := range p.opts.Merges {
 		if !slices.Contains(installation.Accounts, name) {
-			return term.Usagef("--merge %s names no account of this plan: use the account's name in unibus", name)
+			return clierr.Usagef("--merge %s names no account of this plan: use the account's name in unibus", name)
 		}
 	}
 	installation.Merge = slices.Compact(slices.Sorted(slices.Values(p.opts.Merges)))

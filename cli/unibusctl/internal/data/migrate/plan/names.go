@@ -13,8 +13,8 @@ import (
 	"golang.org/x/text/unicode/norm"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -49,7 +49,7 @@ func (p *planner) chosenName(keys ...string) string {
 func (p *planner) checkNamesUsed() error {
 	for _, key := range slices.Sorted(maps.Keys(p.opts.Names)) {
 		if !p.usedNames[key] {
-			return term.Usagef("--rename: none of the accounts or users being migrated is called %s", wording.Quote(key))
+			return clierr.Usagef("--rename: none of the accounts or users being migrated is called %s", wording.Quote(key))
 		}
 	}
 	return nil
@@ -103,10 +103,10 @@ func assignNames(requests []nameRequest, isAllowed func(string) bool) ([]string,
 			continue
 		}
 		if _, err := bus.ParseHandle(request.chosen); err != nil {
-			return nil, term.Usagef("--rename: %v", err)
+			return nil, clierr.Usagef("--rename: %v", err)
 		}
 		if taken[request.chosen] || !isAllowed(request.chosen) {
-			return nil, term.Usagef("--rename: the name %s is reserved, or two accounts or users would end up sharing it. "+
+			return nil, clierr.Usagef("--rename: the name %s is reserved, or two accounts or users would end up sharing it. "+
 				"To rename one of several users with the same name, write ACCOUNT/USER", request.chosen)
 		}
 		names[i] = request.chosen

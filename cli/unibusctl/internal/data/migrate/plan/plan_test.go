@@ -35,7 +35,7 @@ func planOf(t *testing.T, conf string, o Options) (*Plan, error) {
 func describe(t *testing.T, p *Plan) string {
 	t.Helper()
 	var out bytes.Buffer
-	con := &term.Console{Out: term.NewScreen(&out), Err: term.NewScreen(&out), Getenv: func(string) string { return "" }}
+	con := &term.Console{Out: term.NewScreen(&out), Err: term.NewScreen(&out), Env: func(string) string { return "" }}
 	dir := t.TempDir()
 	paths, err := p.Write(dir, false)
 	if err != nil || p.Print(con) != nil || json.NewEncoder(&out).Encode(p) != nil {

@@ -10,8 +10,8 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
 
@@ -23,14 +23,14 @@ const (
 )
 
 // printer builds the text of a plan. The names in it come from the old installation's files, so they go through
-// term.OneLine.
+// wording.OneLine.
 type printer struct {
 	strings.Builder
-	con *term.Console
+	con dialog.Console
 }
 
 // Print prints the plan as human-readable text.
-func (p *Plan) Print(con *term.Console) error {
+func (p *Plan) Print(con dialog.Console) error {
 	out := &printer{con: con}
 	out.writeAccounts(p)
 	out.writePrograms(p)
@@ -77,7 +77,7 @@ func (p *printer) writeHeading(title string) { p.WriteString("\n" + title + "\n"
 // writeWrapped writes prefix and then text, wrapped to the page width with a hanging indent. If text ends with a
 // unibusctl command, the command is kept on one line.
 func (p *printer) writeWrapped(prefix, text string) {
-	prose, command, hasCommand := strings.Cut(term.OneLine(text), ": unibusctl ")
+	prose, command, hasCommand := strings.Cut(wording.OneLine(text), ": unibusctl ")
 	words := strings.Fields(prose)
 	if hasCommand {
 		words = append(strings.Fields(prose+":"), "unibusctl "+command)
@@ -132,16 +132,17 @@ func (p *printer) writePrograms(plan *Plan) {
 	}
 
 	p.writeHeading("Each program sets the addresses of the nodes, the CA, and:")
-	t := term.NewTable()
-	t.AppendHeader(table.Row{"program", "account", "was", "sets", "in"})
-	for _, program := range plan.Programs {
-		configuredIn := "its settings"
-		if program.UsesProxy {
-			configuredIn = "its own proxy"
+	settings := p.con.FormatTable(func(t table.Writer) {
+		t.AppendHeader(table.Row{"program", "account", "was", "sets", "in"})
+		for _, program := range plan.Programs {
+			configuredIn := "its settings"
+			if program.UsesProxy {
+				configuredIn = "its own proxy"
+			}
+			t.AppendRow(table.Row{program.Handle, program.Account, wording.OneLine(program.describeOldLogin()), program.describeNewLogin(), configuredIn})
 		}
-		t.AppendRow(table.Row{program.Handle, program.Account, term.OneLine(program.describeOldLogin()), program.describeNewLogin(), configuredIn})
-	}
-	p.WriteString(p.con.RenderTable(t) + "\n")
+	})
+	p.WriteString(settings + "\n")
 
 	if slices.ContainsFunc(plan.Programs, func(program *Program) bool { return program.UsesProxy }) {
 		p.writeWrapped("", "A proxy runs beside its program, which then needs only the address 127.0.0.1:4222. Two on one machine need two ports.")
@@ -198,7 +199,7 @@ func (p *printer) writeFindings(plan *Plan, kind Kind) {
 
 func (p *printer) writeList(label string, items []string) {
 	switch {
-	case len(items) > maxListed && !p.con.Verbose:
+	case len(items) > maxListed && !p.con.Invoked().Verbose:
 		p.writeWrapped(label, fmt.Sprintf("%s, and %d more (-v)", strings.Join(items[:maxListed], ", "), len(items)-maxListed))
 	case len(items) > 0:
 		p.writeWrapped(label, strings.Join(items, ", "))

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -13,6 +12,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/gitguard"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
@@ -24,7 +25,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/wording"
 )
@@ -81,7 +81,7 @@ func Run(ctx context.Context, c *local.Cluster, o TargetHosts) (result Result, e
 	if err := c.CheckNoConfEdit(); err != nil {
 		return result, err
 	}
-	c.Heading = g.target.Heading()
+	c.Invoked().Heading = g.target.Heading()
 	if err := g.checkNoSingleReplicas(ctx); err != nil {
 		return result, err
 	}
@@ -94,12 +94,12 @@ func Run(ctx context.Context, c *local.Cluster, o TargetHosts) (result Result, e
 		return result, err
 	}
 
-	op := operation.Operation{Action: "cluster.grow", Hosts: g.hosts, Log: c.Log.At(endpoints), OnlyPlans: !c.Yes, Plan: g.plan}
+	op := operation.Operation{Action: "cluster.grow", Hosts: g.hosts, Log: c.Log.At(endpoints), OnlyPlans: !c.Invoked().Yes, Plan: g.plan}
 	if err := operation.Run(ctx, c.Console, op); err != nil {
 		return result, err
 	}
 
-	if c.Yes {
+	if c.Invoked().Yes {
 		if result.Profile, err = g.saveOperatorProfile(); err != nil {
 			return result, err
 		}
@@ -137,7 +137,7 @@ func newGrowth(c *local.Cluster, o TargetHosts) (g *growth, err error) {
 		return nil, err
 	}
 	if localfile.IsSameFile(g.targetDir, c.Dir) {
-		return nil, term.Usagef("the inventory for the three hosts must be outside of %s, because that directory is no longer used after the move",
+		return nil, clierr.Usagef("the inventory for the three hosts must be outside of %s, because that directory is no longer used after the move",
 			c.Dir)
 	}
 
@@ -148,7 +148,7 @@ func newGrowth(c *local.Cluster, o TargetHosts) (g *growth, err error) {
 		return nil, err
 	}
 	if o.Dead != "" && !slices.ContainsFunc(g.target.Nodes, func(n inventory.Node) bool { return n.Name == o.Dead }) {
-		return nil, term.Usagef("--dead needs the name of a node, but the inventory %s has no node %s", o.TargetFile, wording.Quote(o.Dead))
+		return nil, clierr.Usagef("--dead needs the name of a node, but the inventory %s has no node %s", o.TargetFile, wording.Quote(o.Dead))
 	}
 
 	if g.hosts, err = remote.Hosts(g.target, remote.Access{SSHConfig: o.SSHConfig}); err != nil {
@@ -210,7 +210,7 @@ func (g *growth) moveAll(ctx context.Context, lock remote.Lock) error {
 }
 
 func (g *growth) withResumeHint(err error, h *remote.Host) error {
-	return &term.OutcomeError{Err: bus.E(cmp.Or(bus.CodeOf(err), bus.Internal), "the move stopped at %s; "+
+	return &clierr.OutcomeError{Err: bus.E(cmp.Or(bus.CodeOf(err), bus.Internal), "the move stopped at %s; "+
 		"the other two nodes still serve clients: %w",
 		h.Name, err).
 		WithHint("check that the machines reach each other's ports, read journalctl -u 'unibus-*' on %s, and repeat the command", h.SSH)}
@@ -236,14 +236,13 @@ func (g *growth) stage(ctx context.Context) error {
 	g.Infof("Installing binaries and configuration on the three hosts ...")
 
 	// Suppress Stage's output, because its diff and next steps are meant for a new cluster.
-	silent := *g.Console
-	silent.Out = term.NewScreen(io.Discard)
-	silent.Quiet = true
-	silent.JSON = true
+	silent := g.WithoutResults()
+	silent.Invoked().Quiet = true
+	silent.Invoked().JSON = true
 
 	// The empty hosts can't show that they join a cluster that has formed.
 	o := deploy.Options{Inventory: g.TargetFile, SSHConfig: g.SSHConfig, AddsOwnRoute: g.ReadLevel(ctx) >= stream.Level13}
-	return deploy.Stage(ctx, &silent, o,
+	return deploy.Stage(ctx, silent, o,
 		deploy.Sources{Secrets: g.targetPath("secrets"), PKI: string(g.targetPKI()), Bin: g.Bin, Units: g.Units})
 }
 
@@ -284,7 +283,7 @@ func (g *growth) retireAsOwner(successor inventory.Node) error {
 	if output, err := cmd.CombinedOutput(); err != nil {
 		problem, _, _ := strings.Cut(string(output), "\n")
 		return bus.E(bus.Internal, "cannot stop the local node %s: %w: %s",
-			successor.Name, err, strings.TrimPrefix(problem, term.Program+": "))
+			successor.Name, err, strings.TrimPrefix(problem, dialog.Program+": "))
 	}
 	return nil
 }
@@ -294,7 +293,7 @@ func (g *growth) retireAsOwner(successor inventory.Node) error {
 // progress, and 0 selects the default.
 func (g *growth) waitUntilReady(ctx context.Context, stallTimeout time.Duration, upcomingHosts []*remote.Host) error {
 	_, err := rollout.WaitHealthy(ctx, g.Console, rollout.Options{
-		Inventory: g.Inventory.Path, GateTimeout: g.Timeout, StallTimeout: stallTimeout, Live: g.Live, WaitsForAccounts: true,
+		Inventory: g.Inventory.Path, GateTimeout: g.Invoked().Timeout, StallTimeout: stallTimeout, Live: g.Live, WaitsForAccounts: true,
 		// A stream with just one complete replica is a danger only if we are going to stop another node. So ignore such
 		// streams if the operator says so, or if all upcoming hosts have their nodes already (none is still waiting).
 		IgnoresIncomplete: g.IgnoresIncomplete || !slices.ContainsFunc(upcomingHosts, func(h *remote.Host) bool { return !g.hasMovedTo(h) }),

@@ -14,7 +14,7 @@ import (
 // Configured returns a cluster with keys and configuration, but without processes.
 func Configured(t *testing.T) *local.Cluster {
 	t.Helper()
-	console := &term.Console{Err: term.NewScreen(io.Discard), Now: time.Now, Getenv: func(string) string { return "" }}
+	console := &term.Console{Err: term.NewScreen(io.Discard), Clock: time.Now, Env: func(string) string { return "" }}
 	c, err := local.Open(console, local.Options{Dir: t.TempDir(), Rand: rand.Reader})
 	if err != nil {
 		t.Fatal(err)

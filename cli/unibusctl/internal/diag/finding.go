@@ -1,4 +1,5 @@
-package term
+// Package diag defines what checks return: severities, findings in files, and Nagios results.
+package diag
 
 import (
 	"cmp"

@@ -1,13 +1,13 @@
-package term
+// Package clierr defines the errors that decide unibusctl's exit code.
+package clierr
 
 import (
 	"context"
 	"errors"
 	"fmt"
 
-	"github.com/urfave/cli/v2"
-
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/diag"
 )
 
 // The exit codes, which main.go explains.
@@ -19,15 +19,6 @@ const (
 	ExitKnowsSecrets = 4
 	ExitInterrupted  = 130
 )
-
-var exitMeanings = map[int]string{
-	ExitDone:         "done",
-	ExitFailed:       "refused or failed",
-	ExitUsage:        "wrong usage; nothing was done",
-	ExitUnavailable:  "not ready or not proven: no quorum, no answer in time. The same line again makes sense",
-	ExitKnowsSecrets: "the user was removed, but knows secrets that still work: replace, end or keep them",
-	ExitInterrupted:  "interrupted",
-}
 
 // ErrNotConfirmed is wrapped by the error for a change that is stored, but that some node may not have applied yet.
 var ErrNotConfirmed = errors.New("saved, but not confirmed")
@@ -69,20 +60,6 @@ func Usagef(format string, args ...any) error {
 	return &UsageError{Problem: fmt.Sprintf(format, args...)}
 }
 
-// CheckResult is the result of a check command: a Nagios exit code (0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN) and one line
-// for stdout. With --json the command prints its own object instead of the line.
-type CheckResult struct {
-	Code int
-	Line string
-}
-
-// NewCheckResult returns the result for a status line of the given severity.
-func NewCheckResult(s Severity, line string) CheckResult {
-	return CheckResult{Code: int(s), Line: line}
-}
-
-func (r *CheckResult) Error() string { return r.Line }
-
 // OutcomeError wraps an error that describes the outcome of an interrupted change. After an interrupt it is printed in
 // full, while other errors are shortened to "interrupted".
 type OutcomeError struct{ Err error }
@@ -95,7 +72,7 @@ func (o *OutcomeError) Unwrap() error { return o.Err }
 // outcome on the cluster is unknown.
 func ExitCode(err error) int {
 	var usage *UsageError
-	var check *CheckResult
+	var check *diag.CheckResult
 	switch {
 	case err == nil:
 		return ExitDone
@@ -109,17 +86,4 @@ func ExitCode(err error) int {
 		return ExitKnowsSecrets
 	}
 	return ExitFailed
-}
-
-// Args returns a command's arguments. It returns a usage error unless there is exactly one argument for each of names,
-// which are placeholders such as USER.
-func Args(c *cli.Context, names ...string) ([]string, error) {
-	args := c.Args().Slice()
-	if len(args) < len(names) {
-		return nil, MissingError(names[len(args)])
-	}
-	if len(args) > len(names) {
-		return nil, &UsageError{Problem: fmt.Sprintf("unexpected argument %q", args[len(names)]), Kind: ExtraArgument}
-	}
-	return args, nil
 }
