@@ -12,10 +12,14 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/accesscmd"
+	"unibus.internal/cli/unibusctl/internal/cmd/backupcmd"
+	"unibus.internal/cli/unibusctl/internal/cmd/clustercmd"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/cmd/keycmd"
+	"unibus.internal/cli/unibusctl/internal/cmd/localcmd"
 	"unibus.internal/cli/unibusctl/internal/cmd/migratecmd"
-	"unibus.internal/cli/unibusctl/internal/cmd/opscmd"
 	"unibus.internal/cli/unibusctl/internal/cmd/roomcmd"
+	"unibus.internal/cli/unibusctl/internal/cmd/setupcmd"
 	"unibus.internal/cli/unibusctl/internal/cmd/watchcmd"
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/localfile"
@@ -26,15 +30,15 @@ import (
 // allCommands returns all top-level commands.
 func allCommands(a *cmdutil.App) []*cli.Command {
 	return []*cli.Command{
-		opscmd.BootstrapCommand(a),
+		clustercmd.BootstrapCommand(a),
 		migratecmd.ImportCommand(a),
 		migratecmd.MigrateCommand(a),
 		accesscmd.JoinCommand(a),
 		accesscmd.WhoamiCommand(a),
 		accesscmd.UserCommand(a),
 		accesscmd.InviteCommand(a),
-		accesscmd.AccountCommand(a, opscmd.AccountCommands(a)),
-		opscmd.ShareCommand(a),
+		accesscmd.AccountCommand(a, clustercmd.AccountCommands(a)),
+		clustercmd.ShareCommand(a),
 		migratecmd.ProxyCommand(a),
 		accesscmd.TokenCommand(a),
 		accesscmd.WorkloadCommand(a),
@@ -54,19 +58,20 @@ func allCommands(a *cmdutil.App) []*cli.Command {
 		watchcmd.ConnCommand(a),
 		accesscmd.ACLCommand(a),
 		accesscmd.AuditCommand(a),
-		opscmd.ClusterCommand(a, watchcmd.ClusterStatusCommand(a), watchcmd.ClusterCheckCommand(a), watchcmd.ClusterWaitCommand(a)),
+		clustercmd.ClusterCommand(a, watchcmd.ClusterStatusCommand(a), watchcmd.ClusterCheckCommand(a), watchcmd.ClusterWaitCommand(a),
+			setupcmd.ClusterInitCommand(a), backupcmd.ClusterConvertCommand(a)),
 		watchcmd.UICommand(a),
 		watchcmd.DoctorCommand(a),
 		watchcmd.CheckCommand(a),
-		opscmd.BackupCommand(a),
-		opscmd.RestoreCommand(a),
-		opscmd.RecoveryCommand(a),
-		opscmd.MonitoringCommand(a),
+		backupcmd.BackupCommand(a),
+		backupcmd.RestoreCommand(a),
+		setupcmd.RecoveryCommand(a),
+		clustercmd.MonitoringCommand(a),
 		accesscmd.IdentityCommand(a),
-		opscmd.PKICommand(a),
-		opscmd.ConfigCommand(a),
-		opscmd.DeployCommand(a),
-		opscmd.LocalCommand(a),
+		keycmd.PKICommand(a),
+		keycmd.ConfigCommand(a),
+		clustercmd.DeployCommand(a),
+		localcmd.LocalCommand(a),
 		accesscmd.ProfileCommand(a),
 		accesscmd.EnvCommand(a),
 		versionCommand(a),

@@ -169,12 +169,12 @@ var supersededPattern = regexp.MustCompile(`\b(deploy (?:plan|stage|start|status
 var supersededExceptions = []struct{ commands, files, why string }{
 	{
 		"config init, pki init, pki issue, deploy stage, deploy start, rollout upgrade, rollout reload, cluster reload",
-		"opscmd/config.go opscmd/config_rotate.go opscmd/pki.go deploy/plan.go rollout/rollout.go rollout/reload.go opscmd/cluster_convert.go",
+		"keycmd/config.go keycmd/config_rotate.go keycmd/pki.go deploy/plan.go rollout/rollout.go rollout/reload.go backupcmd/cluster_convert.go",
 		"a building block names its own input or next step",
 	},
 	{"deploy stage", "operation/log.go rollout/apply_facts.go internal/natsd/stream/bootstrap.go", "cluster apply needs a cluster that answers and takes writes"},
 	{"deploy stage", "pki/state.go", "a node with a damaged certificate may be down, and cluster apply restarts nothing then"},
-	{"deploy stage, deploy start", "opscmd/cluster_init.go", "it continues an installation that was begun by hand"},
+	{"deploy stage, deploy start", "setupcmd/cluster_init.go", "it continues an installation that was begun by hand"},
 	{"deploy stage, deploy start, cluster wait", "deploy/conversion.go local/conversion.go", "a conversion needs a stopped cluster, and takes a while"},
 	{"deploy plan", "deploy/guard.go", "no other command shows how the files on a node differ"},
 	{"deploy status", "install/cluster.go", "status needs a profile, which cluster init has not made yet"},
@@ -183,7 +183,7 @@ var supersededExceptions = []struct{ commands, files, why string }{
 	{"cluster check", "internal/control/rescue/repair.go", "with --direct it writes to every stream, and names the frozen one"},
 	{
 		"cluster wait",
-		"internal/control/rescue/repair.go internal/natsd/stream/find.go backup/restore.go opscmd/cluster_convert.go opscmd/cluster_repair.go opscmd/config.go deploy/units.go opscmd/local.go " +
+		"internal/control/rescue/repair.go internal/natsd/stream/find.go backup/restore.go backupcmd/cluster_convert.go clustercmd/cluster_repair.go keycmd/config.go deploy/units.go localcmd/local.go " +
 			"bus/copy_progress.go nodes/verdict.go rollout/gate_suspect.go resync/refill_suspect.go " +
 			"internal/room/history/raise.go services/membership/internal/node/suspect/decide.go services/membership/internal/node/restart.go " +
 			"services/membership/internal/node/assignments/decide.go",
@@ -192,10 +192,10 @@ var supersededExceptions = []struct{ commands, files, why string }{
 	{"cluster reload", "services/membership/internal/node/loadedconf/accounts.go", "local up mends the file, but does not know of a reload by hand"},
 	{
 		"cluster gate, config init, deploy plan, deploy stage, rollout upgrade, rollout reload",
-		"opscmd/cluster_finish.go doctor/gateway.go lint/files.go lint/rules.go nodeconf/secrets.go services/membership/internal/rooms/gateway/gateway.go",
+		"clustercmd/cluster_finish.go doctor/gateway.go lint/files.go lint/rules.go nodeconf/secrets.go services/membership/internal/rooms/gateway/gateway.go",
 		"they name the step that made a file, or that a node on its own needs",
 	},
-	{"cluster reload", "opscmd/cluster_finish_lists.go", "cluster apply needs ssh"},
+	{"cluster reload", "clustercmd/cluster_finish_lists.go", "cluster apply needs ssh"},
 	{"deploy stage", "deploy/settings.go", "only it installs nats.conf together with changes that depend on it"},
 	{"deploy plan", "local/hint.go", "it replaces that hint"},
 	{"config init, pki init", "cmdutil/profile_hints.go", "it lists the commands that need no profile"},

@@ -49,7 +49,7 @@ var leafControls = []Control{
 	},
 	{
 		"client-ca-pause", "a CA rotation replaces the nodes' certificates before clients and sites trust the new CA",
-		[]Edit{{"cli/unibusctl/internal/cmd/opscmd/pki_rotate.go", "firstStage == pki.StageTrust && !areClientsReady", "false"}},
+		[]Edit{{"cli/unibusctl/internal/cmd/keycmd/pki_rotate.go", "firstStage == pki.StageTrust && !areClientsReady", "false"}},
 		[]Test{{Dir: leavesDir, Name: "TestSiteOutlastsMaintenance", WantMessage: "want exit 3"}},
 	},
 }
