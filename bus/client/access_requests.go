@@ -5,15 +5,14 @@ import (
 	"net/http"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 )
 
 // RequestAccess asks for a temporary membership in a room. The response does not reveal whether the room exists, with
 // one exception: the request is approved immediately if the caller belongs to another room that the requested room
 // trusts.
 func (c *Client) RequestAccess(ctx context.Context, r bus.AccessRequest) (bus.Change, error) {
-	in := nonZeroParams("seconds", r.Seconds, "why", r.Why)
-	in["room"] = r.Room
-	in["role"] = r.Role
+	in := apibody.RequestAccess{Room: r.Room, Role: r.Role, Seconds: r.Seconds, Why: r.Why}
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, pathOf("/v1/requests"), in)
 }
 

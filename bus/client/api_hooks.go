@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 )
 
 // Hooks returns the webhooks of the room q.Room. If q.Room is empty, it returns those of all the caller's rooms, or of
@@ -19,19 +20,17 @@ func (c *Client) Hooks(ctx context.Context, q bus.HookQuery) ([]bus.HookInfo, er
 // returned only by this call. The request is not retried. If the response is lost, nobody has the secret, and the hook
 // exists until it is revoked.
 func (c *Client) CreateHook(ctx context.Context, id bus.RoomID, h bus.NewHook) (bus.HookCreated, error) {
-	in := nonZeroParams("topic", h.Topic, "template", h.Template, "expires_in_seconds", h.TTL, "signed", h.Signed, "reads", h.Reads,
-		"expect_seconds", h.Expect)
-	in["name"] = h.Name
+	in := apibody.CreateHook{
+		Name: h.Name, Topic: h.Topic, Template: h.Template, Signed: h.Signed, Reads: h.Reads,
+		ExpiresIn: apibody.Seconds(h.TTL), Expect: apibody.Seconds(h.Expect),
+	}
 	return postOnce[bus.HookCreated](ctx, c, roomPath(id).join("/hooks"), in)
 }
 
 // RenewHook replaces the secret of a webhook. The new secret is valid for ttl, truncated to seconds. A ttl of 0 means
 // forever, and nil means the same lifetime as the previous secret. The request is not retried.
 func (c *Client) RenewHook(ctx context.Context, id bus.RoomID, name bus.HookName, ttl *time.Duration) (bus.HookCreated, error) {
-	in := map[string]any{}
-	if ttl != nil {
-		in["expires_in_seconds"] = int64(*ttl / time.Second)
-	}
+	in := apibody.RenewHook{ExpiresIn: (*apibody.Seconds)(ttl)}
 	return postOnce[bus.HookCreated](ctx, c, roomPath(id).join("/hooks/").joinName(name).join("/renew"), in)
 }
 

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 )
 
 // CreateInvite creates a token that lets a new user register. Set i.Reusable to let many hosts register with the same
@@ -16,13 +17,10 @@ import (
 // The request is not retried. If the response is lost, the invite remains unused until it expires.
 func (c *Client) CreateInvite(ctx context.Context, i bus.NewInvite) (bus.InviteCreated, error) {
 	i.Accounts = bus.AccountsWithDefaults(i.Accounts) // during an upgrade, a node that lacks these defaults may answer
-	in := nonZeroParams("handle", i.Handle, "rooms", i.Rooms, "expires_in_seconds", i.TTL, "access_seconds", i.Access,
-		"access_until", i.Until, "app_accounts", i.Accounts, "default_app_account", i.DefaultAccount)
-	in["role"] = i.Role
-	if i.Reusable != nil {
-		in["reusable"] = i.Reusable
+	in := apibody.CreateInvite{
+		Role: i.Role, Handle: i.Handle, Rooms: i.Rooms, Reusable: i.Reusable, Accounts: i.Accounts, DefaultAccount: i.DefaultAccount,
+		ExpiresIn: apibody.Seconds(i.TTL), Access: apibody.Seconds(i.Access), AccessUntil: i.Until,
 	}
-
 	out, err := postOnce[struct{ Invite bus.InviteCreated }](ctx, c, pathOf("/v1/invites"), in)
 	return out.Invite, err
 }
@@ -59,7 +57,7 @@ func (c *Client) TakeOverInvite(ctx context.Context, id string) (info bus.Invite
 //
 // The request is not retried. If the response is lost, call it again.
 func (c *Client) RenewInvite(ctx context.Context, id string, r bus.InviteRenewal) (bus.InviteCreated, error) {
-	in := nonZeroParams("expires_in_seconds", r.TTL, "max_uses", r.MaxUses)
+	in := apibody.RenewInvite{ExpiresIn: apibody.Seconds(r.TTL), MaxUses: r.MaxUses}
 	out, err := postOnce[struct{ Invite bus.InviteCreated }](ctx, c, pathOf("/v1/invites/"+url.PathEscape(id)+"/renew"), in)
 	return out.Invite, err
 }
@@ -93,9 +91,9 @@ const maxBusyRounds = 60
 // Enrolling the same key again is safe, so the request is retried if its response is lost. It is also retried while the
 // nodes are busy, for example when many hosts enroll from one IP address.
 func (c *Client) Enroll(ctx context.Context, token string, handle bus.Handle) (bus.Change, error) {
-	in := nonZeroParams("handle", handle)
-	in["token"] = strings.TrimSpace(token) // the token may come from a file, with a final line feed
-	body, _ := json.Marshal(in)            // two strings cannot fail to marshal
+	token = strings.TrimSpace(token) // the token may come from a file, with a final line feed
+	in := apibody.Enroll{Token: apibody.InviteToken(token), Handle: string(handle)}
+	body, _ := json.Marshal(in) // two strings cannot fail to marshal
 	r := request{method: http.MethodPost, apiPath: pathOf("/v1/enroll"), body: body, idempotent: true, wantsJSON: true}
 
 	for round := 0; ; round++ {

@@ -6,6 +6,7 @@ import (
 	"net/http"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 )
 
 // These methods let an admin configure the queues of any room without being a member. Owners use Room.CreateQueue.
@@ -31,10 +32,7 @@ func (c *Client) ConsumerUsage(ctx context.Context) (bus.ConsumerUsage, error) {
 // SetQueue creates a work queue, or updates an existing one without changing its position. If fromNow is true, a new
 // queue skips the jobs already stored in the room. already is true if nothing needed to change.
 func (c *Client) SetQueue(ctx context.Context, room bus.RoomID, queue string, s bus.QueueSettings, fromNow bool) (already bool, err error) {
-	body := struct {
-		bus.QueueSettings
-		FromNow bool `json:"from_now"`
-	}{s, fromNow}
+	body := apibody.SetQueue{QueueSettings: s, FromNow: fromNow}
 	out, err := sendIdempotent[struct{ Already bool }](ctx, c, http.MethodPut, queueSettingsPath(room, queue), body)
 	return out.Already, err
 }

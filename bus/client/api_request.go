@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/url"
 	"reflect"
+	"slices"
 	"strconv"
 	"time"
 
@@ -32,11 +33,11 @@ func (a apiPath) joinName(name bus.HookName) apiPath {
 // withQuery adds a query string made of alternating names and values. It omits zero values.
 func (a apiPath) withQuery(pairs ...any) apiPath {
 	query := url.Values{}
-	for name, value := range nonZeroParams(pairs...) {
-		if t, ok := value.(time.Time); ok {
-			value = t.UTC().Format(time.RFC3339Nano)
+	for pair := range slices.Chunk(pairs, 2) {
+		name, value := pair[0].(string), pair[1]
+		if text, isSet := formatQueryValue(value); isSet {
+			query.Set(name, text)
 		}
-		query.Set(name, fmt.Sprint(value))
 	}
 
 	if len(query) > 0 {
@@ -45,27 +46,18 @@ func (a apiPath) withQuery(pairs ...any) apiPath {
 	return a
 }
 
-// nonZeroParams turns alternating names and values into a map. It omits zero values and empty slices, and converts
-// durations to whole seconds.
-func nonZeroParams(pairs ...any) map[string]any {
-	out := map[string]any{}
-	for i := 0; i < len(pairs); i += 2 {
-		value := pairs[i+1]
-
-		v := reflect.ValueOf(value)
-		t, isTime := value.(time.Time)
-		isZeroTime := isTime && t.IsZero() // a zero time with a location differs from the zero value
-		isEmptySlice := v.Kind() == reflect.Slice && v.Len() == 0
-		if v.IsZero() || isZeroTime || isEmptySlice {
-			continue
-		}
-
-		if d, ok := value.(time.Duration); ok {
-			value = int64(d / time.Second)
-		}
-		out[pairs[i].(string)] = value
+// formatQueryValue returns the text of a query parameter. isSet is false for a zero value or an empty slice.
+func formatQueryValue(value any) (text string, isSet bool) {
+	switch value := value.(type) {
+	case time.Time:
+		return value.UTC().Format(time.RFC3339Nano), !value.IsZero()
+	case time.Duration:
+		return strconv.FormatInt(int64(value/time.Second), 10), value != 0
 	}
-	return out
+
+	v := reflect.ValueOf(value)
+	isEmptySlice := v.Kind() == reflect.Slice && v.Len() == 0
+	return fmt.Sprint(value), !v.IsZero() && !isEmptySlice
 }
 
 // userPath returns the API path of a user, who is identified by username, hex key or nkey.

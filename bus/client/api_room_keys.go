@@ -7,6 +7,7 @@ import (
 	"strconv"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 )
 
 // epochsPerPage is how many epochs (generations of a room's key) one request asks for.
@@ -41,12 +42,18 @@ func (c *Client) MemberKeys(ctx context.Context, id bus.RoomID) ([]bus.MemberKey
 // response is lost, which is safe because the same roster identifies the same epoch.
 func (c *Client) NewEpoch(ctx context.Context, id bus.RoomID, roster []byte, envelopes [][]byte) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, roomPath(id).join("/epochs"),
-		map[string]any{"roster": roster, "envelopes": envelopes})
+		apibody.NewEpoch{Roster: roster, Envelopes: envelopes})
 }
 
 // GrantKeys uploads, for one member, the encrypted room keys from before they joined. Keys.Grant creates its arguments.
 // The request is retried if its response is lost.
 func (c *Client) GrantKeys(ctx context.Context, id bus.RoomID, user bus.UserKey, granted []bus.GrantedKey) (bus.Change, error) {
-	return sendIdempotent[bus.Change](ctx, c, http.MethodPut, roomPath(id).join("/keys/"+user.NKey()),
-		map[string]any{"envelopes": granted})
+	var in apibody.GrantKeys
+	if granted != nil {
+		in.Envelopes = make([]apibody.GrantedKey, len(granted))
+	}
+	for i, key := range granted {
+		in.Envelopes[i] = apibody.GrantedKey(key)
+	}
+	return sendIdempotent[bus.Change](ctx, c, http.MethodPut, roomPath(id).join("/keys/"+user.NKey()), in)
 }

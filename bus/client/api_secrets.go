@@ -3,9 +3,9 @@ package client
 import (
 	"context"
 	"net/http"
-	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 )
 
 // RotateLoginToken creates a login token with the same user, account, name and lifetime as the token with the given ID,
@@ -22,9 +22,8 @@ func (c *Client) RotateLoginToken(ctx context.Context, id string, r bus.TokenRot
 		r.Secret = bus.NewSuccessorToken(id)
 	}
 
-	in := nonZeroParams("secret", r.Secret, "expires_in_seconds", r.TTL, "permanent", r.Permanent)
-	if r.Overlap != nil {
-		in["overlap_seconds"] = int64(*r.Overlap / time.Second)
+	in := apibody.RotateLoginToken{
+		Secret: r.Secret, ExpiresIn: apibody.Seconds(r.TTL), Permanent: r.Permanent, Overlap: (*apibody.Seconds)(r.Overlap),
 	}
 	return sendIdempotent[bus.RotatedToken](ctx, c, http.MethodPost, pathOf("/v1/tokens/"+id+"/rotate"), in)
 }

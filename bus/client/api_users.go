@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 )
 
 // Me returns the caller's own user, rooms and invitations.
@@ -63,19 +64,17 @@ func (c *Client) User(ctx context.Context, user string) (bus.UserDetail, error) 
 // AddUser registers a key as a new user. Only admins may call it. The request is not retried if its response is lost,
 // because a bus.Conflict error from the retry would not show who registered the key.
 func (c *Client) AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle, role bus.Role) (bus.Change, error) {
-	return postOnce[bus.Change](ctx, c, pathOf("/v1/users"), map[string]any{"sign_pub": key, "handle": handle, "role": role})
+	in := apibody.AddUser{SignPub: apibody.PublicKey(key.Hex()), Handle: handle, Role: role}
+	return postOnce[bus.Change](ctx, c, pathOf("/v1/users"), in)
 }
 
 // PatchUser applies p to a user. If p.Revision is set, the request is retried after a lost response, and a bus.Conflict
 // error can then mean that the first attempt succeeded. Without a revision it is not retried, because a retry could
 // undo a change that somebody else made in between.
 func (c *Client) PatchUser(ctx context.Context, user string, p bus.UserPatch) (bus.Change, error) {
-	in := nonZeroParams("handle", p.Handle, "role", p.Role, "budget", p.Budget, "machine", p.Machine, "no_account", p.NoAccount,
-		"no_default_app_account", p.NoDefaultAccount, "disable_key", p.DisableKey)
-
-	// Expires means "set the expiry". A nil ExpiresAt is then sent too, and removes it.
-	if p.Expires {
-		in["expires_at"] = p.ExpiresAt
+	in := apibody.PatchUser{
+		Handle: p.Handle, Role: p.Role, ExpiresAt: apibody.PatchTime{Set: p.Expires, Value: p.ExpiresAt},
+		Budget: p.Budget, Machine: p.Machine, NoAccount: p.NoAccount, NoDefaultAccount: p.NoDefaultAccount, DisableKey: p.DisableKey,
 	}
 	return patchRecord(ctx, c, userPath(user), in, p.Revision)
 }
@@ -109,7 +108,8 @@ func (c *Client) ResumeUser(ctx context.Context, user string) (bus.Change, error
 // RotateUser moves a user's username, role and rooms to a new key, and revokes the old key. The request is retried if
 // its response is lost, and a retry resumes an interrupted rotation.
 func (c *Client) RotateUser(ctx context.Context, user string, to bus.UserKey) (bus.Change, error) {
-	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, userPath(user).join("/rotate"), map[string]any{"sign_pub": to})
+	in := apibody.RotateUser{SignPub: apibody.PublicKey(to.Hex())}
+	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, userPath(user).join("/rotate"), in)
 }
 
 // ReplaceKey moves a user to a new key, like RotateUser, and also carries over their access to encrypted rooms.
@@ -122,12 +122,11 @@ func (c *Client) ReplaceKey(
 		return c.RotateUser(ctx, user, to)
 	}
 
-	var list []map[string]any
+	in := apibody.RotateUser{SignPub: apibody.PublicKey(to.Hex())}
 	for _, id := range slices.Sorted(maps.Keys(admissions)) {
-		list = append(list, map[string]any{"room": id, "admission": admissions[id]})
+		in.Admissions = append(in.Admissions, apibody.RoomAdmission{Room: id, Admission: admissions[id]})
 	}
-	change, err := sendIdempotent[bus.Change](ctx, c, http.MethodPost, userPath(user).join("/rotate"),
-		map[string]any{"sign_pub": to, "admissions": list})
+	change, err := sendIdempotent[bus.Change](ctx, c, http.MethodPost, userPath(user).join("/rotate"), in)
 	if bus.CodeOf(err) == bus.Invalid {
 		return c.RotateUser(ctx, user, to)
 	}

@@ -6,6 +6,7 @@ import (
 	"net/http"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 )
 
 // Issuers returns the registered token issuers, sorted by name. An issuer is a platform, such as Kubernetes or GitHub
@@ -24,7 +25,7 @@ func (c *Client) SetIssuer(ctx context.Context, name bus.IssuerName, s bus.Issue
 	if err := s.Validate(); err != nil {
 		return bus.Change{}, err
 	}
-	in := nonZeroParams("url", s.URL, "ca", s.CA, "keys", s.Keys, "replace", replace)
+	in := apibody.SetIssuer{URL: s.URL, CA: s.CA, Keys: s.Keys, Replace: replace}
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPut, issuerPath(name), in)
 }
 
@@ -72,8 +73,7 @@ func (c *Client) SetWorkloadLogin(ctx context.Context, user, name string, r bus.
 	if err := r.Validate(); err != nil {
 		return bus.Change{}, err
 	}
-	in := nonZeroParams("issuer", r.Issuer, "app_account", r.Account, "claims", r.Claims, "max_session_seconds", r.MaxSessionSeconds,
-		"replace", replace)
+	in := apibody.SetWorkload{WorkloadRule: r, Replace: replace}
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPut, workloadPath(user, name), in)
 }
 
@@ -93,5 +93,5 @@ func workloadPath(user, name string) apiPath {
 // TestWorkloadToken checks whether a token from a platform such as Kubernetes would be accepted, without logging in. If
 // not, the result says which check failed. Only admins may call it.
 func (c *Client) TestWorkloadToken(ctx context.Context, token string) (bus.WorkloadTest, error) {
-	return sendIdempotent[bus.WorkloadTest](ctx, c, http.MethodPost, pathOf("/v1/workloads/test"), map[string]any{"token": token})
+	return sendIdempotent[bus.WorkloadTest](ctx, c, http.MethodPost, pathOf("/v1/workloads/test"), apibody.TestWorkloadToken{Token: token})
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 )
 
 const (
@@ -172,7 +173,7 @@ func (b *batch) send(ctx context.Context) ([]*response, error) {
 		return []*response{resp}, err
 	}
 
-	body, err := json.Marshal(map[string]any{"requests": b.requests})
+	body, err := json.Marshal(apibody.Batch{Requests: b.requests})
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "cannot encode the request: %w", err)
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 )
 
 // Forwarder returns the stored state of one of the caller's forwarders, and the node's current time. A forwarder is a
@@ -23,8 +24,13 @@ func (c *Client) Forwarder(ctx context.Context, id bus.RoomID, name bus.HookName
 func (c *Client) UpdateForwarder(
 	ctx context.Context, id bus.RoomID, name bus.HookName, state bus.Forward, revision uint64,
 ) (bus.ForwardInfo, time.Time, error) {
-	in := nonZeroParams("revision", revision, "next", state.Next, "at", state.At, "holder", state.Holder,
-		"since", state.Since, "stuck", state.Stuck, "why", state.Why, "ended", state.Ended)
+	in := apibody.SaveForwarder{
+		Revision: revision, Next: state.Next, Holder: state.Holder, Since: state.Since, Stuck: state.Stuck, Why: state.Why,
+		Ended: state.Ended,
+	}
+	if !state.At.IsZero() {
+		in.At = &state.At
+	}
 	return c.forwarderRequest(ctx, http.MethodPut, id, name, in)
 }
 

@@ -31,3 +31,22 @@ func (p *PatchTime) UnmarshalJSON(b []byte) error {
 
 // InviteToken is the secret of an invite. Only the response that creates the invite contains it.
 type InviteToken string
+
+// Seconds is a duration that is sent as a whole number of seconds, rounded toward zero. Only the duration 0 counts as
+// empty. A fraction of a second is therefore sent as 0 and rejected, instead of being omitted and meaning no limit.
+type Seconds time.Duration
+
+// MarshalJSON writes the number of seconds.
+func (s Seconds) MarshalJSON() ([]byte, error) {
+	return json.Marshal(int64(time.Duration(s) / time.Second))
+}
+
+// UnmarshalJSON reads a number of seconds. The field's maximum must keep it within the range of a time.Duration.
+func (s *Seconds) UnmarshalJSON(b []byte) error {
+	var n int64
+	if err := json.Unmarshal(b, &n); err != nil {
+		return err
+	}
+	*s = Seconds(time.Duration(n) * time.Second)
+	return nil
+}

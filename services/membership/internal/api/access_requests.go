@@ -8,25 +8,19 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/services/membership/internal/api/route"
 )
 
-type createAccessRequest struct {
-	Room    bus.RoomID   `json:"room"`
-	Role    bus.RoomRole `json:"role" doc:"The requested role: reader or writer."`
-	Seconds int64        `json:"seconds" minimum:"60" maximum:"2592000" doc:"How many seconds the access should last, starting when the request is approved."`
-	Why     string       `json:"why,omitempty" maxLength:"200"`
-}
-
 // requestAccess handles a user's request for a temporary membership in a room. It stores the request in the caller's
 // own user record, so that neither the code path nor the timing reveals whether the room exists.
 //
 // The request normally waits for an owner's approval. It is approved immediately if the room's grant_to setting names
 // another room, and the caller is a member of that one.
-func (a *api) requestAccess(ctx context.Context, c *caller, in *createAccessRequest) (bus.Change, error) {
+func (a *api) requestAccess(ctx context.Context, c *caller, in *apibody.RequestAccess) (bus.Change, error) {
 	request := bus.AccessRequest{Room: in.Room, Role: in.Role, Seconds: in.Seconds, Why: in.Why}
 	entry := bus.AuditEntry{User: c.key.NKey(), Room: in.Room, Detail: fmt.Sprintf("%s for %s", request.Role, bus.BriefDuration(request.Duration()))}
 	requestResult, err := c.admin.Change(ctx, audit.AccessRequestCreate, entry, func() (change.Result, error) {
@@ -103,7 +97,7 @@ func accessRequestOperations() []operation {
 				"/v1/rooms/{room}/members/{user}` with `asked: true`. A room can also trust the members of another room, " +
 				"which it names in its `grant_to` setting. If you are one of them, your request is approved immediately. The " +
 				"response doesn't reveal whether the room exists. You can make five requests in 12 hours.",
-			Body: createAccessRequest{"ops", bus.Writer, 7200, "restore db1"}, Errors: []int{http.StatusConflict},
+			Body: apibody.RequestAccess{Room: "ops", Role: bus.Writer, Seconds: 7200, Why: "restore db1"}, Errors: []int{http.StatusConflict},
 		}, http.StatusOK, audit.AccessRequestCreate, (*api).requestAccess),
 		readOperation(route.Spec{
 			ID: "listRequests", Method: http.MethodGet, Path: "/v1/requests", Tag: "rooms", Summary: "List requests for access to rooms",

@@ -14,6 +14,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/change"
@@ -86,10 +87,10 @@ type exchange struct {
 
 	route         string // path pattern of the operation; unmatchedRoute until authenticated
 	key           bus.UserKey
-	authenticated bool           // the request has a valid signature by key
-	caller        *caller        // nil until authenticated, and while a new user enrolls
-	invite        *enrollRequest // verified for key; set only when a new user enrolls
-	token         *access.Token  // verified OIDC token, used instead of an invite
+	authenticated bool            // the request has a valid signature by key
+	caller        *caller         // nil until authenticated, and while a new user enrolls
+	invite        *apibody.Enroll // verified for key; set only when a new user enrolls
+	token         *access.Token   // verified OIDC token, used instead of an invite
 
 	enrollment        *change.EnrollmentPlan // set if the invite is reusable
 	releaseEnrollment func()                 // releases that enrollment's concurrency slot; may be nil
@@ -443,7 +444,7 @@ func (m *authMiddleware) authenticateEnrollment(ctx context.Context, x *exchange
 		return x.rejectAuth(keyStatusDisabled, nil)
 	}
 
-	var in enrollRequest
+	var in apibody.Enroll
 	if !schema.IsJSON(x.r.Header.Values("Content-Type")) {
 		return x.rejectAuth("enroll", nil)
 	}
@@ -474,7 +475,7 @@ func (m *authMiddleware) authenticateEnrollment(ctx context.Context, x *exchange
 // checkInvite checks that an invite token is currently valid for the request's key. Before rejecting the token, it brings
 // the View up to date and checks again, because an isolated leader may report for several seconds that the invite does
 // not exist.
-func (m *authMiddleware) checkInvite(ctx context.Context, x *exchange, in enrollRequest) error {
+func (m *authMiddleware) checkInvite(ctx context.Context, x *exchange, in apibody.Enroll) error {
 	for retried := false; ; retried = true {
 		err := m.planEnrollment(ctx, x, in)
 		if err == nil && x.enrollment == nil { // not a reusable invite, so check it as a single-use one

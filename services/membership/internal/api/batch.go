@@ -11,6 +11,7 @@ import (
 	"github.com/go-chi/chi/v5"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/services/membership/internal/api/route"
 )
 
@@ -25,24 +26,20 @@ const (
 	maxConcurrentBatches = 4
 )
 
-type batchRequest struct {
-	Requests []bus.BatchRequest `json:"requests" maxItems:"64"` // at most bus.MaxBatch
-}
-
 // batchOperations returns the route with which an admin sends many API requests as one. The requests run concurrently,
 // and each gets its own response. The route's permission (meShow) only lets a user view their own account, so the
 // handler checks for an admin itself.
 func batchOperations() []operation {
 	slots := make(chan struct{}, maxConcurrentBatches)
-	return []operation{newOperation[batchRequest, bus.BatchResponses](route.Spec{
+	return []operation{newOperation[apibody.Batch, bus.BatchResponses](route.Spec{
 		ID: batchOperationID, Method: http.MethodPost, Path: "/v1/batch", Tag: "cluster", Summary: "Send several requests at once",
 		Detail: "Requires the admin role. The requests run concurrently, in no particular order, and each gets its own " +
 			"response. Encode each request's JSON body as base64, or leave it empty if the request has none. A batch " +
 			"can't contain file transfers, requests with large bodies or other batches.",
-		Body:     batchRequest{Requests: []bus.BatchRequest{{Method: http.MethodPut, Path: "/v1/rooms/ops/members/alice", Body: []byte(`{"role":"writer"}`)}}},
+		Body:     apibody.Batch{Requests: []bus.BatchRequest{{Method: http.MethodPut, Path: "/v1/rooms/ops/members/alice", Body: []byte(`{"role":"writer"}`)}}},
 		Response: bus.BatchResponses{Answers: []bus.BatchResponse{{Status: http.StatusOK, Body: []byte(`{"what":"alice is writer of room ops"}`)}}},
 		Errors:   []int{http.StatusForbidden},
-	}, meShow, []int{http.StatusOK}, func(a *api, x *exchange, in *batchRequest) error {
+	}, meShow, []int{http.StatusOK}, func(a *api, x *exchange, in *apibody.Batch) error {
 		if !x.caller.isAdmin() { // a batch would bypass the per-request rate limit of non-admins
 			return bus.E(bus.Forbidden, "only an admin may send a batch of requests")
 		}

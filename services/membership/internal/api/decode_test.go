@@ -9,12 +9,13 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/services/membership/internal/api/schema"
 )
 
 // decode accepts only documents with one possible meaning.
 func TestDecode(t *testing.T) {
-	s := schema.NewRequestShape(reflect.TypeFor[createInviteRequest]()).Body
+	s := schema.NewRequestShape(reflect.TypeFor[apibody.CreateInvite]()).Body
 	nested := `{"role":"member","rooms":[%s]}`
 	for body, ok := range map[string]bool{
 		`{"role":"member"}`:                                                                        true,
@@ -55,7 +56,7 @@ func TestDecode(t *testing.T) {
 		`"member"`:                                                                                 false,
 		strings.Repeat("[", 40000):                                                                 false,
 	} {
-		var in createInviteRequest
+		var in apibody.CreateInvite
 		err := schema.DecodeJSON([]byte(body), s, &in)
 		if (err == nil) != ok || (err != nil && bus.CodeOf(err) != bus.Invalid) {
 			t.Errorf("%.200q: %v, want it taken: %v", body, err, ok)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/services/membership/internal/api/route"
@@ -95,14 +96,7 @@ func (a *api) getForwarder(ctx context.Context, c *caller, in *forwarderPath) (f
 
 type saveForwarderRequest struct {
 	forwarderPath
-	Revision uint64     `json:"revision,omitempty" doc:"The latest revision of the forwarder that you have seen. Omit it to create a new forwarder."`
-	Next     uint64     `json:"next" minimum:"1" doc:"The sequence number of the first message that hasn't been forwarded yet."`
-	At       *time.Time `json:"at,omitempty" doc:"The timestamp of the last message before next. Omit it if there is no such message."`
-	Holder   string     `json:"holder,omitempty" maxLength:"100" doc:"The process that is currently running the forwarder. Omit it to record that the process has stopped."`
-	Since    time.Time  `json:"since" doc:"When the current process took over forwarding the room's messages to the other system."`
-	Stuck    *time.Time `json:"stuck,omitempty" doc:"When the destination started rejecting messages. Omit it while forwarding works."`
-	Why      string     `json:"why,omitempty" maxLength:"300" doc:"The most recent error from the destination."`
-	Ended    bool       `json:"ended,omitempty" doc:"Set to true to remove the forwarder."`
+	apibody.SaveForwarder
 }
 
 // saveForwarder stores the cursor and worker status of one of the caller's forwarders, which deliver a room's messages

@@ -46,13 +46,7 @@ func (a *api) listHooks(ctx context.Context, c *caller, in *listHooksQuery) (hoo
 
 type createHookRequest struct {
 	roomPath
-	Name             bus.HookName `json:"name"`
-	Topic            string       `json:"topic,omitempty" doc:"The topic that the webhook publishes to. The default is the webhook's name."`
-	Template         string       `json:"template,omitempty" maxLength:"8192" doc:"A Go text/template that converts each posted JSON document into the text of a message."`
-	ExpiresInSeconds int          `json:"expires_in_seconds,omitempty" minimum:"1" maximum:"316224000" doc:"How many seconds the secret is valid. If omitted, it never expires."`
-	Signed           bool         `json:"signed,omitempty" doc:"If true, senders can also authenticate by signing the request body, as GitHub and Gitea do."`
-	Reads            bool         `json:"reads,omitempty" doc:"If true, creates a read token, which can read the room through GET /read but can't publish. Only an owner of the room can create or renew one."`
-	ExpectSeconds    int          `json:"expect_seconds,omitempty" minimum:"10" maximum:"31622400" doc:"Raise an alert if the webhook receives nothing for this many seconds."`
+	apibody.CreateHook
 }
 
 // createHook creates a webhook and returns its secret. Like renewHook, it responds with the same HTTP status whether or
@@ -66,8 +60,8 @@ func (a *api) createHook(ctx context.Context, c *caller, in *createHookRequest) 
 	defer release()
 
 	return c.admin.CreateHook(ctx, in.Room, bus.NewHook{
-		Name: in.Name, Topic: in.Topic, Template: in.Template, TTL: time.Duration(in.ExpiresInSeconds) * time.Second,
-		Signed: in.Signed, Reads: in.Reads, Expect: time.Duration(in.ExpectSeconds) * time.Second,
+		Name: in.Name, Topic: in.Topic, Template: in.Template, TTL: time.Duration(in.ExpiresIn),
+		Signed: in.Signed, Reads: in.Reads, Expect: time.Duration(in.Expect),
 	})
 }
 
@@ -78,15 +72,12 @@ type hookPath struct {
 
 type renewHookRequest struct {
 	hookPath
-	ExpiresInSeconds *int `json:"expires_in_seconds,omitempty" minimum:"0" maximum:"316224000" doc:"How many seconds the new secret is valid, or 0 for no expiry. The default is the lifetime of the previous secret."`
+	apibody.RenewHook
 }
 
 // renewHook gives a webhook a new secret, and returns it.
 func (a *api) renewHook(ctx context.Context, c *caller, in *renewHookRequest) (bus.HookCreated, error) {
-	var ttl *time.Duration // nil keeps the lifetime of the previous secret
-	if s := in.ExpiresInSeconds; s != nil {
-		ttl = new(time.Duration(*s) * time.Second)
-	}
+	ttl := (*time.Duration)(in.ExpiresIn) // nil keeps the lifetime of the previous secret
 	return c.admin.RenewHook(ctx, in.Room, in.Hook, ttl)
 }
 
@@ -105,7 +96,7 @@ func hookOperations() []operation {
 			Detail: "Available to the room's owners and to admins. The room must store messages, and must not be encrypted. " +
 				"Save the secret in the response, because you can't retrieve it later. Use it as a bearer token to publish " +
 				"with `POST /hooks` or, for a read token, to read the room with `GET /read`. " + notFoundNote,
-			Body: createHookRequest{Name: "alertmanager", ExpiresInSeconds: 31536000}, Response: exampleHookCreated,
+			Body: createHookRequest{Name: "alertmanager", ExpiresIn: apibody.Seconds(365 * day)}, Response: exampleHookCreated,
 		}, http.StatusCreated, audit.HookCreate, (*api).createHook),
 		writeOperation(route.Spec{
 			ID: "renewHook", Method: http.MethodPost, Path: "/v1/rooms/{room}/hooks/{hook}/renew", Tag: "hooks",

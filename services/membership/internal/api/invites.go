@@ -28,24 +28,10 @@ type inviteWithdrawnAnswer struct {
 	Already bool           `json:"already" doc:"True if the invite had already been withdrawn, so nothing changed."`
 }
 
-type createInviteRequest struct {
-	Role             bus.Role          `json:"role"`
-	Handle           bus.Handle        `json:"handle,omitempty" doc:"The new user's username. If omitted, they choose it when they join."`
-	Rooms            []bus.InvitedRoom `json:"rooms,omitempty" doc:"The rooms that the new user joins, with their role in each."`
-	ExpiresInSeconds int               `json:"expires_in_seconds,omitempty" minimum:"60" maximum:"31536000" doc:"How many seconds the invite is valid. The default is one day, and the maximum is 30 days unless the invite is reusable."`
-	AccessSeconds    int64             `json:"access_seconds,omitempty" minimum:"60" maximum:"3153600000" doc:"How many seconds the new user keeps access after joining. If omitted, their access doesn't expire."`
-	AccessUntil      *time.Time        `json:"access_until,omitempty" doc:"When the new user's access expires, as an alternative to access_seconds. The invite itself expires no later than this."`
-
-	Reusable *bus.InviteReuse `json:"reusable,omitempty" doc:"Makes the invite reusable, so that many hosts can join with it, using usernames that match a pattern such as web-*."`
-
-	Accounts       []bus.AccountAccess `json:"app_accounts,omitempty" doc:"The application accounts that each user who joins is given access to."`
-	DefaultAccount bus.AppAccount      `json:"default_app_account,omitempty" doc:"The account that the new user connects to when they log in with only their nkey. It must be one of app_accounts, and the invite must not include any rooms."`
-}
-
-func (a *api) createInvite(ctx context.Context, c *caller, in *createInviteRequest) (inviteCreatedAnswer, error) {
+func (a *api) createInvite(ctx context.Context, c *caller, in *apibody.CreateInvite) (inviteCreatedAnswer, error) {
 	invite, err := c.admin.CreateInvite(ctx, bus.NewInvite{
-		Role: in.Role, Handle: in.Handle, Rooms: in.Rooms, TTL: time.Duration(in.ExpiresInSeconds) * time.Second,
-		Access: time.Duration(in.AccessSeconds) * time.Second, Until: in.AccessUntil, Reusable: in.Reusable,
+		Role: in.Role, Handle: in.Handle, Rooms: in.Rooms, TTL: time.Duration(in.ExpiresIn),
+		Access: time.Duration(in.Access), Until: in.AccessUntil, Reusable: in.Reusable,
 		Accounts: in.Accounts, DefaultAccount: in.DefaultAccount,
 	})
 	return inviteCreatedAnswer{invite}, err
@@ -69,21 +55,10 @@ func (a *api) withdrawInvite(ctx context.Context, c *caller, in *invitePath) (in
 // signature by an unregistered key. Its body is parsed, by authenticateEnrollment, before the invite is verified.
 const enrollOperationID = "enroll"
 
-type enrollRequest struct {
-	Token  apibody.InviteToken `json:"token,omitempty" doc:"The invite's secret token. Omit it if you send id_token."`
-	Handle string              `json:"handle,omitempty" maxLength:"64" doc:"The username to register. Required for a single-use invite that doesn't specify one."`
-
-	IDToken   string `json:"id_token,omitempty" maxLength:"49152" doc:"An OIDC ID token from the identity provider, to join through single sign-on instead of with an invite."`
-	Challenge string `json:"challenge,omitempty" maxLength:"200" doc:"The challenge returned by GET /sso. Omit it when sending a refreshed ID token, which can only extend an existing user's access."`
-	Replace   bool   `json:"replace,omitempty" doc:"Set to true to revoke the key that this person registered earlier, for example on another computer, and use the new key instead."`
-
-	AccessToken string `json:"access_token,omitempty" maxLength:"32768" doc:"The OAuth access token that was issued with id_token. Only needed if GET /sso returns userinfo: true."`
-}
-
 // enrollOperation returns the operation that registers a new user's key, with a single sign-on ID token, a reusable
 // invite or a single-use invite. The auth middleware has already verified whichever the request contains.
 func enrollOperation(s route.Spec) operation {
-	o := baseOperation[enrollRequest, bus.Change](s, http.StatusOK, http.StatusCreated, http.StatusAccepted)
+	o := baseOperation[apibody.Enroll, bus.Change](s, http.StatusOK, http.StatusCreated, http.StatusAccepted)
 	o.serve = func(a *api, x *exchange) error {
 		in := x.invite
 		if in == nil {
@@ -92,7 +67,7 @@ func enrollOperation(s route.Spec) operation {
 
 		// The body is already decoded. Bind it again only to validate the rest of the request, such as its query
 		// string.
-		if err := o.Shape.Bind(x.r, x.body, new(enrollRequest)); err != nil {
+		if err := o.Shape.Bind(x.r, x.body, new(apibody.Enroll)); err != nil {
 			return err
 		}
 		if in.Handle != "" {
@@ -135,9 +110,9 @@ func inviteOperations() []operation {
 			ID: "createInvite", Method: http.MethodPost, Path: "/v1/invites", Tag: "invites", Summary: "Create an invite for a new user",
 			Detail: "Requires the admin role. Save the secret token in the response, because you can't retrieve it later. " +
 				"Anyone who has the token can use it to register. It works only once, unless you make the invite reusable.",
-			Body: createInviteRequest{
+			Body: apibody.CreateInvite{
 				Role: bus.Member, Handle: "bob",
-				Rooms: []bus.InvitedRoom{{Room: "ops", Role: bus.Writer}}, ExpiresInSeconds: 3600,
+				Rooms: []bus.InvitedRoom{{Room: "ops", Role: bus.Writer}}, ExpiresIn: apibody.Seconds(time.Hour),
 			},
 			Response: inviteCreatedAnswer{exampleInviteCreated},
 		}, http.StatusCreated, audit.InviteCreate, (*api).createInvite),
@@ -159,7 +134,7 @@ func inviteOperations() []operation {
 				"an OIDC ID token. If it isn't accepted, you get status 401, which doesn't reveal why. If the request is " +
 				"interrupted, send it again to finish registering. Access through single sign-on lasts a limited time. To " +
 				"extend it, even after it has expired, send this request with a newer `id_token`.",
-			Body: enrollRequest{Token: exampleToken, Handle: "bob"}, Response: exampleChange,
+			Body: apibody.Enroll{Token: exampleToken, Handle: "bob"}, Response: exampleChange,
 			Errors: []int{http.StatusForbidden, http.StatusConflict},
 		}),
 	}, reusableInviteOperations()...)

@@ -60,8 +60,7 @@ func (a *api) listMemberKeys(_ context.Context, c *caller, in *roomPath) (member
 
 type newEpochRequest struct {
 	roomPath
-	Roster    []byte   `json:"roster" doc:"The member list for the new key version, signed by the caller. docs/design/encryption.md defines the format."`
-	Envelopes [][]byte `json:"envelopes" maxItems:"2000" doc:"The new room key, encrypted separately for each member, in the same order as the roster."`
+	apibody.NewEpoch
 
 	parsed *seal.Roster
 }
@@ -91,12 +90,7 @@ func (a *api) createEpoch(ctx context.Context, c *caller, in *newEpochRequest) (
 
 type grantKeysRequest struct {
 	memberPath
-	Envelopes []grantedKey `json:"envelopes" maxItems:"32"`
-}
-
-type grantedKey struct {
-	Epoch    int64  `json:"epoch" minimum:"1" maximum:"1000000000"`
-	Envelope []byte `json:"envelope"`
+	apibody.GrantKeys
 }
 
 // grantKeys stores earlier generations (epochs) of an encrypted room's key for one member. The caller has already
@@ -170,7 +164,7 @@ func keyOperations() []operation {
 			Detail: "An encrypted room's key is replaced from time to time, so a member needs the earlier versions to " +
 				"decrypt older messages. The room's owners can do this for any member, and other members only for " +
 				"themselves. " + notFoundNote,
-			Body: grantKeysRequest{Envelopes: []grantedKey{{Epoch: 1, Envelope: []byte("envelope")}}},
+			Body: grantKeysRequest{Envelopes: []apibody.GrantedKey{{Epoch: 1, Envelope: []byte("envelope")}}},
 		}, http.StatusOK, roomGrant, (*api).grantKeys),
 	}
 }

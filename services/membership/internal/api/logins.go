@@ -26,16 +26,7 @@ type grantPath struct {
 
 type grantRequest struct {
 	grantPath
-	Rights    *bus.AccountRights `json:"rights" doc:"The permissions to grant. To open a direction that has no other allow patterns, allow >. If omitted, the user keeps their permissions. A user without access then gets their most recent permissions or else full access, but only if the request sets no limit or expiry."`
-	ExpiresAt apibody.PatchTime  `json:"expires_at" doc:"When the access expires, or null for no expiry. If omitted, an existing grant keeps its expiry, and a new one never expires."`
-	Default   bool               `json:"default,omitempty" doc:"Makes this the account that the user connects to when they log in with only their nkey. Rejected if the user is a member of any room."`
-	Amend     bool               `json:"amend,omitempty" doc:"Set to true to merge rights into the existing permissions: an allow list replaces the current one, and deny patterns are added."`
-	Replace   bool               `json:"replace,omitempty" doc:"Set to true to let read-only or subscribe-only rights lift the user's earlier restrictions, such as deny patterns."`
-
-	MaxConnections *int `json:"max_connections,omitempty" minimum:"0" maximum:"1000000" doc:"The most connections that the user may open to the account, or 0 for no limit. If omitted, the limit is unchanged."`
-
-	Temporary    bool `json:"temporary,omitempty" doc:"Set to true to apply rights and max_connections only until expires_at. If they exceed the user's existing grant, that grant applies again afterwards."`
-	FollowGroups bool `json:"follow_groups,omitempty" doc:"For a single sign-on user, removes any grant, restriction or revocation set for them individually, so that only their groups decide their access. Don't combine it with other fields."`
+	apibody.Grant
 }
 
 // grantAccount gives a user access to an application account, or changes that access. It rejects a request from an
@@ -126,17 +117,12 @@ func (a *api) listGrants(ctx context.Context, c *caller, in *listGrantsQuery) (g
 
 type createTokenRequest struct {
 	userPath
-	Account          bus.AppAccount `json:"app_account,omitempty" doc:"The application account that the token logs in to."`
-	Rooms            bool           `json:"rooms,omitempty" doc:"Set to true, instead of setting app_account, to create a token for the user's rooms. It can't access encrypted rooms."`
-	Name             string         `json:"name,omitempty" maxLength:"32" doc:"A label that says what the token is for. It follows the same naming rules as a username."`
-	ExpiresInSeconds int64          `json:"expires_in_seconds,omitempty" minimum:"1" maximum:"316224000" doc:"How many seconds the token is valid. The default is 90 days."`
-	Permanent        bool           `json:"permanent,omitempty" doc:"Set to true to create a token that never expires."`
-	Leaf             bool           `json:"leaf_node,omitempty" doc:"Creates a token for a NATS leaf node, which ordinary clients can't use. The caller must be an admin, and the user a machine user with full access to the account."`
+	apibody.CreateLoginToken
 }
 
 func (r *createTokenRequest) token() bus.NewLoginToken {
 	return bus.NewLoginToken{
-		Account: r.Account, Name: r.Name, TTL: time.Duration(r.ExpiresInSeconds) * time.Second, Permanent: r.Permanent, Leaf: r.Leaf,
+		Account: r.Account, Name: r.Name, TTL: time.Duration(r.ExpiresIn), Permanent: r.Permanent, Leaf: r.Leaf,
 	}
 }
 

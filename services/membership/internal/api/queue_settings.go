@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/services/membership/internal/api/route"
 	"unibus.internal/services/membership/internal/rooms/gateway"
 )
@@ -27,8 +28,7 @@ func (a *api) getConsumerUsage(ctx context.Context, c *caller, _ *emptyRequest) 
 
 type setQueueRequest struct {
 	queuePath
-	bus.QueueSettings
-	FromNow bool `json:"from_now,omitempty" doc:"If true, a new queue ignores the jobs that are already stored in the room."`
+	apibody.SetQueue
 }
 
 func (r *setQueueRequest) check(*caller) error { return r.Validate(r.Queue) }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/services/membership/internal/api/problem"
@@ -29,12 +30,11 @@ func (a *api) takeOverInvite(ctx context.Context, c *caller, in *invitePath) (in
 
 type renewInviteRequest struct {
 	invitePath
-	ExpiresInSeconds int `json:"expires_in_seconds,omitempty" minimum:"60" maximum:"31536000" doc:"How many seconds the new token is valid. The default is one day."`
-	MaxUses          int `json:"max_uses,omitempty" minimum:"1" maximum:"100000" doc:"The new limit on how many hosts can join, including those that already have. If omitted, the limit is unchanged."`
+	apibody.RenewInvite
 }
 
 func (a *api) renewInvite(ctx context.Context, c *caller, in *renewInviteRequest) (inviteCreatedAnswer, error) {
-	renewal := bus.InviteRenewal{TTL: time.Duration(in.ExpiresInSeconds) * time.Second, MaxUses: in.MaxUses}
+	renewal := bus.InviteRenewal{TTL: time.Duration(in.ExpiresIn), MaxUses: in.MaxUses}
 	invite, err := c.admin.RenewInvite(ctx, string(in.ID), renewal)
 	return inviteCreatedAnswer{invite}, err
 }
@@ -51,7 +51,7 @@ func (a *api) revokeInviteUsers(ctx context.Context, c *caller, in *invitePath) 
 //
 // It decides before the request's nonce is stored, so that a host which is rejected in a loop fills neither the nonce
 // bucket nor the audit log.
-func (m *authMiddleware) planEnrollment(ctx context.Context, x *exchange, in enrollRequest) error {
+func (m *authMiddleware) planEnrollment(ctx context.Context, x *exchange, in apibody.Enroll) error {
 	plan, err := m.cfg.Store.PlanEnrollment(ctx, string(in.Token), x.key, bus.Handle(in.Handle), m.cfg.Presence.IsAbsent)
 
 	// Any error other than Unauthenticated means that the token is right, but the host was rejected. Audit that.

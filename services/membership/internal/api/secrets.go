@@ -15,18 +15,13 @@ import (
 
 type rotateTokenRequest struct {
 	tokenPath
-	OverlapSeconds   *int   `json:"overlap_seconds,omitempty" minimum:"0" maximum:"316224000" doc:"How many seconds the old token keeps working, unless it expires sooner. The default is one day."`
-	ExpiresInSeconds int64  `json:"expires_in_seconds,omitempty" minimum:"1" maximum:"316224000" doc:"How many seconds the successor is valid. The default is the lifetime of the old token."`
-	Permanent        bool   `json:"permanent,omitempty" doc:"Set to true to create a successor that never expires."`
-	Secret           string `json:"secret,omitempty" maxLength:"64" doc:"The successor's secret, if you want to generate it yourself so that you can repeat the request. It consists of ubt_, the first 8 hex digits of the SHA-256 of the old token's ID, 8 random hex digits, an underscore, and 32 random characters from a-z and 2-7."`
+	apibody.RotateLoginToken
 }
 
 func (r *rotateTokenRequest) rotation() bus.TokenRotation {
-	rotation := bus.TokenRotation{TTL: time.Duration(r.ExpiresInSeconds) * time.Second, Permanent: r.Permanent, Secret: r.Secret}
-	if r.OverlapSeconds != nil {
-		rotation.Overlap = new(time.Duration(*r.OverlapSeconds) * time.Second)
+	return bus.TokenRotation{
+		TTL: time.Duration(r.ExpiresIn), Overlap: (*time.Duration)(r.Overlap), Permanent: r.Permanent, Secret: r.Secret,
 	}
-	return rotation
 }
 
 func (r *rotateTokenRequest) check(*caller) error { return r.rotation().Validate(string(r.ID)) }

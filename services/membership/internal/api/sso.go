@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/audit"
@@ -61,7 +62,7 @@ func (m *authMiddleware) buildSSOOffer(x *exchange) (bus.SSOOffer, error) {
 
 // verifyIDToken verifies the OIDC ID token in an enrollment request, and stores the result in x.token. Every invalid
 // token gets the same response; the reason is only logged.
-func (m *authMiddleware) verifyIDToken(x *exchange, in enrollRequest) error {
+func (m *authMiddleware) verifyIDToken(x *exchange, in apibody.Enroll) error {
 	var provider bus.SSO
 	var revision uint64
 	if err := m.cfg.View.Recheck(func(state access.State) error {
@@ -92,9 +93,7 @@ type ssoAnswer struct {
 	SSO bus.SSO `json:"sso"`
 }
 
-type ssoRequest struct {
-	SSO bus.SSOSettings `json:"sso"`
-}
+type ssoRequest struct{ apibody.SetSSO }
 
 func (r *ssoRequest) check(*caller) error { return r.SSO.Validate() }
 
@@ -148,7 +147,7 @@ func ssoOperations() []operation {
 				"users. If the request is interrupted, send it again. Users are recognised by OIDC issuer and client ID, so " +
 				"changing `issuer` or `client` could let a revoked, suspended or removed user sign in as a new user. If so, " +
 				"you get status 400 until you list the earlier values in `previous`.",
-			Body: ssoRequest{example},
+			Body: apibody.SetSSO{SSO: example},
 		}, http.StatusOK, audit.SSOSet, func(_ *api, ctx context.Context, c *caller, in *ssoRequest) (bus.Change, error) {
 			if err := c.checkGroupRightsNotDropped(in.SSO); err != nil {
 				return bus.Change{}, err

@@ -112,8 +112,7 @@ func (a *api) setEncryptionKey(ctx context.Context, c *caller, in *encryptionKey
 }
 
 type consentRequest struct {
-	Users []apibody.UserName `json:"users" maxItems:"100" doc:"Users who can add the caller to rooms without sending an invitation."`
-	Rooms []bus.RoomID       `json:"rooms" maxItems:"100" doc:"Rooms that the caller can be added to without an invitation."`
+	apibody.SetConsent
 
 	keys []bus.UserKey // keys of Users
 }
@@ -187,11 +186,7 @@ func (a *api) listFormerNames(ctx context.Context, c *caller, _ *emptyRequest) (
 	return formerNamesAnswer{names}, err
 }
 
-type addUserRequest struct {
-	SignPub apibody.PublicKey `json:"sign_pub"`
-	Handle  bus.Handle        `json:"handle"`
-	Role    bus.Role          `json:"role"`
-}
+type addUserRequest struct{ apibody.AddUser }
 
 func (r *addUserRequest) check(*caller) error {
 	_, err := bus.ParseUserKey(string(r.SignPub))
@@ -205,16 +200,8 @@ func (r *addUserRequest) target(*caller) target {
 
 type patchUserRequest struct {
 	userPath
-	IfMatch   schema.RevisionTag `header:"If-Match" json:"-"`
-	Handle    *bus.Handle        `json:"handle"`
-	Role      *bus.Role          `json:"role"`
-	ExpiresAt apibody.PatchTime  `json:"expires_at" doc:"When the user's access expires, or null for no expiry."`
-	Budget    *int               `json:"budget" minimum:"1" maximum:"1000" doc:"The user's quota, as a multiple of the default limits for a member."`
-	Machine   *bool              `json:"machine" doc:"Marks the user as a machine user (a host or application). Machine users are listed separately, and are never paged about alerts."`
-	NoAccount bool               `json:"no_account,omitempty" doc:"Set to true to unlink the user from single sign-on, which then no longer extends or revokes their access."`
-
-	NoDefaultAccount bool `json:"no_default_app_account,omitempty" doc:"Set to true to clear the user's default account, so that logging in with only their nkey connects them to the rooms again."`
-	DisableKey       bool `json:"disable_key,omitempty" doc:"Set to true to permanently disable a machine user's key, and revoke the login tokens that it created with that key."`
+	apibody.PatchUser
+	IfMatch schema.RevisionTag `header:"If-Match" json:"-"`
 }
 
 // check rejects a request that changes nothing.
@@ -248,13 +235,7 @@ func (r *revokeRequest) resolve(c *caller) error {
 
 type rotateRequest struct {
 	userPath
-	SignPub    apibody.PublicKey `json:"sign_pub" doc:"The user's new public key, in hex or as an nkey."`
-	Admissions []roomAdmission   `json:"admissions,omitempty" maxItems:"500" doc:"For each encrypted room, a statement signed with the old key that allows the new key to receive the room key. See docs/design/encryption.md."`
-}
-
-type roomAdmission struct {
-	Room      bus.RoomID `json:"room"`
-	Admission []byte     `json:"admission"`
+	apibody.RotateUser
 }
 
 func (r *rotateRequest) check(*caller) error {
@@ -272,7 +253,7 @@ func (r *rotateRequest) isApplied(state access.State, caller bus.UserKey) bool {
 
 // parseAdmissions verifies the admissions in a key rotation request and returns them by room. An admission is a signed
 // statement that a key may receive an encrypted room's key. Each must be signed by oldKey and name newKey.
-func parseAdmissions(in []roomAdmission, oldKey, newKey bus.UserKey) (map[bus.RoomID][]byte, error) {
+func parseAdmissions(in []apibody.RoomAdmission, oldKey, newKey bus.UserKey) (map[bus.RoomID][]byte, error) {
 	out := map[bus.RoomID][]byte{}
 	for _, a := range in {
 		admission, err := seal.ParseAdmission(a.Admission)
@@ -372,7 +353,7 @@ func userOperations() []operation {
 			ID: "addUser", Method: http.MethodPost, Path: "/v1/users", Tag: "users", Summary: "Register a public key as a new user",
 			Detail: "Requires the admin role. You get status 409 if the key has ever been registered, even if it was later " +
 				"revoked.",
-			Body: addUserRequest{exampleHex, "alice", bus.Member}, Errors: []int{http.StatusForbidden, http.StatusConflict},
+			Body: apibody.AddUser{SignPub: exampleHex, Handle: "alice", Role: bus.Member}, Errors: []int{http.StatusForbidden, http.StatusConflict},
 		}, http.StatusCreated, audit.UserAdd, func(_ *api, ctx context.Context, c *caller, in *addUserRequest) (bus.Change, error) {
 			return c.admin.AddUser(ctx, in.target(c).user, in.Handle, in.Role)
 		}),

@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/seal"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/apibody"
 )
 
 // A key rotation accepts only admissions that the old key has signed for the new key and for the stated
@@ -37,17 +38,17 @@ func TestRotationValidatesAdmissions(t *testing.T) {
 		}
 		return raw
 	}
-	good := roomAdmission{"vault", word(old, next.Key(), "vault")}
-	if got, err := parseAdmissions([]roomAdmission{good}, old.Key(), next.Key()); err != nil || len(got["vault"]) == 0 {
+	good := apibody.RoomAdmission{"vault", word(old, next.Key(), "vault")}
+	if got, err := parseAdmissions([]apibody.RoomAdmission{good}, old.Key(), next.Key()); err != nil || len(got["vault"]) == 0 {
 		t.Errorf("a good one: %v, %v", got, err)
 	}
-	for name, bad := range map[string]roomAdmission{
+	for name, bad := range map[string]apibody.RoomAdmission{
 		"by somebody else":  {"vault", word(other, next.Key(), "vault")},
 		"for somebody else": {"vault", word(old, other.Key(), "vault")},
 		"for another room":  {"vault", word(old, next.Key(), "ops")},
 		"no admission":      {"vault", []byte("x")},
 	} {
-		if _, err := parseAdmissions([]roomAdmission{good, bad}, old.Key(), next.Key()); bus.CodeOf(err) != bus.Invalid {
+		if _, err := parseAdmissions([]apibody.RoomAdmission{good, bad}, old.Key(), next.Key()); bus.CodeOf(err) != bus.Invalid {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

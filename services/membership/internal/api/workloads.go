@@ -5,6 +5,7 @@ import (
 	"net/http"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/workload"
@@ -18,10 +19,7 @@ type issuerPath struct {
 
 type setIssuerRequest struct {
 	issuerPath
-	URL     string `json:"url" doc:"The issuer's URL, which must match the iss claim of its tokens."`
-	CA      string `json:"ca,omitempty" maxLength:"16384" doc:"The CA certificates (PEM) to trust when downloading the signing keys. Not used if you supply keys."`
-	Keys    string `json:"keys,omitempty" maxLength:"60000" doc:"The issuer's signing keys, as the text of a JSON Web Key Set. If omitted, the nodes download them from the issuer."`
-	Replace bool   `json:"replace,omitempty" doc:"Set to true to overwrite an existing issuer that has the same name but different settings."`
+	apibody.SetIssuer
 }
 
 func (a *api) setIssuer(ctx context.Context, c *caller, in *setIssuerRequest) (bus.Change, error) {
@@ -57,8 +55,7 @@ type workloadPath struct {
 
 type setWorkloadRequest struct {
 	workloadPath
-	bus.WorkloadRule
-	Replace bool `json:"replace,omitempty" doc:"Set to true to overwrite an existing workload login that has the same name but a different rule."`
+	apibody.SetWorkload
 }
 
 func (a *api) setWorkloadLogin(ctx context.Context, c *caller, in *setWorkloadRequest) (bus.Change, error) {
@@ -85,11 +82,7 @@ func (a *api) listWorkloadLogins(ctx context.Context, c *caller, in *loginsQuery
 	return workloadsAnswer{page, next}, err
 }
 
-type testWorkloadRequest struct {
-	Token string `json:"token" maxLength:"60000" doc:"The token to test, as issued by a platform such as Kubernetes or GitHub Actions."`
-}
-
-func (a *api) testWorkloadToken(_ context.Context, c *caller, in *testWorkloadRequest) (bus.WorkloadTest, error) {
+func (a *api) testWorkloadToken(_ context.Context, c *caller, in *apibody.TestWorkloadToken) (bus.WorkloadTest, error) {
 	return workload.Explain(c.state, in.Token), nil
 }
 

@@ -1,0 +1,41 @@
+package apibody
+
+import "unibus.internal/bus"
+
+// SetConsent is the body of PUT /v1/me/consent.
+type SetConsent struct {
+	Users []UserName   `json:"users" maxItems:"100" doc:"Users who can add the caller to rooms without sending an invitation."`
+	Rooms []bus.RoomID `json:"rooms" maxItems:"100" doc:"Rooms that the caller can be added to without an invitation."`
+}
+
+// AddUser is the body of POST /v1/users.
+type AddUser struct {
+	SignPub PublicKey  `json:"sign_pub"`
+	Handle  bus.Handle `json:"handle"`
+	Role    bus.Role   `json:"role"`
+}
+
+// PatchUser is the body of PATCH /v1/users/{user}.
+type PatchUser struct {
+	Handle    *bus.Handle `json:"handle,omitempty"`
+	Role      *bus.Role   `json:"role,omitempty"`
+	ExpiresAt PatchTime   `json:"expires_at,omitzero" doc:"When the user's access expires, or null for no expiry."`
+	Budget    *int        `json:"budget,omitempty" minimum:"1" maximum:"1000" doc:"The user's quota, as a multiple of the default limits for a member."`
+	Machine   *bool       `json:"machine,omitempty" doc:"Marks the user as a machine user (a host or application). Machine users are listed separately, and are never paged about alerts."`
+	NoAccount bool        `json:"no_account,omitempty" doc:"Set to true to unlink the user from single sign-on, which then no longer extends or revokes their access."`
+
+	NoDefaultAccount bool `json:"no_default_app_account,omitempty" doc:"Set to true to clear the user's default account, so that logging in with only their nkey connects them to the rooms again."`
+	DisableKey       bool `json:"disable_key,omitempty" doc:"Set to true to permanently disable a machine user's key, and revoke the login tokens that it created with that key."`
+}
+
+// RotateUser is the body of POST /v1/users/{user}/rotate.
+type RotateUser struct {
+	SignPub    PublicKey       `json:"sign_pub" doc:"The user's new public key, in hex or as an nkey."`
+	Admissions []RoomAdmission `json:"admissions,omitempty" maxItems:"500" doc:"For each encrypted room, a statement signed with the old key that allows the new key to receive the room key. See docs/design/encryption.md."`
+}
+
+// RoomAdmission is an owner's admission of the new key to one encrypted room.
+type RoomAdmission struct {
+	Room      bus.RoomID `json:"room"`
+	Admission []byte     `json:"admission"`
+}
