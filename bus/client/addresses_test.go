@@ -60,7 +60,7 @@ func TestWhichClientsLearnAddresses(t *testing.T) {
 	system.APIURLs = []string{"https://a"}
 	for url, ofProfile := range map[string]bool{"https://a": true, "https://other": false} {
 		c, err := New(Config{URLs: []string{url}, CAFile: system.CA, Identity: newIdentity(t), Profile: system})
-		if err != nil || (c.cluster.routes.file != "") != ofProfile {
+		if err != nil || (c.cluster.Routes.File != "") != ofProfile {
 			t.Errorf("a client of %s, with a profile of https://a: %v", url, err)
 		}
 	}

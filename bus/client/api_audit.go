@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/apiconn"
 )
 
 // Audit returns one page of the audit log, oldest first. To get the following page, call it again with q.After set to
@@ -68,10 +69,10 @@ func (c *Client) VerifyAudit(ctx context.Context, trustedSigners ...string) (bus
 
 // requestAuditReport asks a node to verify the audit log, trusting extraSigners as well as its own key.
 func (c *Client) requestAuditReport(ctx context.Context, extraSigners []string) (bus.AuditReport, error) {
-	out, err := requestJSON[struct{ Report bus.AuditReport }](ctx, c, request{
-		method:     http.MethodGet,
-		apiPath:    pathOf("/v1/audit/verify").withQuery("signers", strings.Join(extraSigners, ",")),
-		idempotent: true, timeout: bus.AuditVerifyTimeout,
+	path := pathOf("/v1/audit/verify").withQuery("signers", strings.Join(extraSigners, ","))
+	out, err := requestJSON[struct{ Report bus.AuditReport }](ctx, c, path, apiconn.Request{
+		Method:     http.MethodGet,
+		Idempotent: true, Timeout: bus.AuditVerifyTimeout,
 	}, nil)
 	return out.Report, err
 }

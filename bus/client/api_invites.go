@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/apiconn"
+	"unibus.internal/bus/internal/pace"
 	"unibus.internal/bus/wire/apibody"
 )
 
@@ -76,7 +78,7 @@ func (c *Client) EnrollHost(ctx context.Context, token string, handle bus.Handle
 		change, err := c.Enroll(ctx, token, handle)
 		isConfirmed := err == nil && change.Verified
 		isRejected := err != nil && bus.CodeOf(err) != bus.Unavailable
-		if isConfirmed || isRejected || !sleep(ctx, maxRetryAfter+backoffAfter(round)) {
+		if isConfirmed || isRejected || !pace.Sleep(ctx, apiconn.MaxRetryAfter+backoffAfter(round)) {
 			return change, err
 		}
 	}
@@ -94,7 +96,7 @@ func (c *Client) Enroll(ctx context.Context, token string, handle bus.Handle) (b
 	token = strings.TrimSpace(token) // the token may come from a file, with a final line feed
 	in := apibody.Enroll{Token: apibody.InviteToken(token), Handle: string(handle)}
 	body, _ := json.Marshal(in) // two strings cannot fail to marshal
-	r := request{method: http.MethodPost, apiPath: pathOf("/v1/enroll"), body: body, idempotent: true, wantsJSON: true}
+	r := apiconn.Request{Method: http.MethodPost, Path: "/v1/enroll", Body: body, Idempotent: true, WantsJSON: true}
 
 	for round := 0; ; round++ {
 		resp, err := c.send(ctx, r)
@@ -102,9 +104,9 @@ func (c *Client) Enroll(ctx context.Context, token string, handle bus.Handle) (b
 			return bus.Change{}, err
 		}
 
-		isBusy := resp.status == http.StatusTooManyRequests && resp.retryAfter() <= maxRetryAfter
-		if !isBusy || round == maxBusyRounds || !sleep(ctx, resp.retryAfter()+backoffAfter(round)) {
-			return decodeResponse[bus.Change](resp, r.method+" "+r.path)
+		isBusy := resp.Status == http.StatusTooManyRequests && resp.RetryAfter() <= apiconn.MaxRetryAfter
+		if !isBusy || round == maxBusyRounds || !pace.Sleep(ctx, resp.RetryAfter()+backoffAfter(round)) {
+			return apiconn.Decode[bus.Change](resp, r.Method+" "+r.Path)
 		}
 	}
 }

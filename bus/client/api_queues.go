@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/apiconn"
 )
 
 // Any member with access to all topics of a room may read its queues. Only owners may change them; others get a
@@ -133,6 +134,6 @@ func (c *Client) DeleteConsumer(ctx context.Context, room bus.RoomID, user, name
 	}
 
 	to := roomPath(room).join("/consumers/"+name).withQuery("user", user)
-	_, err = requestJSON[struct{}](ctx, c, request{method: http.MethodDelete, apiPath: to}, nil)
+	_, err = requestJSON[struct{}](ctx, c, to, apiconn.Request{Method: http.MethodDelete}, nil)
 	return err
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/apiconn"
 )
 
 // apiPath is the path and query of an API request, or the error that made it invalid.
@@ -82,28 +83,28 @@ func memberPath(id bus.RoomID, user string) apiPath {
 
 // getJSON sends a GET request and decodes the response.
 func getJSON[T any](ctx context.Context, c *Client, from apiPath) (T, error) {
-	return requestJSON[T](ctx, c, request{method: http.MethodGet, apiPath: from, idempotent: true}, nil)
+	return requestJSON[T](ctx, c, from, apiconn.Request{Method: http.MethodGet, Idempotent: true}, nil)
 }
 
 // sendIdempotent sends a write request with the JSON body in, and decodes the response. The request is retried if its
 // response is lost.
 func sendIdempotent[T any](ctx context.Context, c *Client, method string, to apiPath, in any) (T, error) {
-	return requestJSON[T](ctx, c, request{method: method, apiPath: to, idempotent: true}, in)
+	return requestJSON[T](ctx, c, to, apiconn.Request{Method: method, Idempotent: true}, in)
 }
 
 // postOnce sends a POST request that creates something, and therefore is not retried.
 func postOnce[T any](ctx context.Context, c *Client, to apiPath, in any) (T, error) {
-	return requestJSON[T](ctx, c, request{method: http.MethodPost, apiPath: to}, in)
+	return requestJSON[T](ctx, c, to, apiconn.Request{Method: http.MethodPost}, in)
 }
 
 // patchRecord sends a PATCH request for a user or a room. If revision is not 0, the request fails if the object has
 // changed since that revision, which makes it safe to retry.
 func patchRecord(ctx context.Context, c *Client, to apiPath, in any, revision uint64) (bus.Change, error) {
-	r := request{method: http.MethodPatch, apiPath: to, idempotent: revision != 0}
+	r := apiconn.Request{Method: http.MethodPatch, Idempotent: revision != 0}
 	if revision != 0 {
-		r.header = http.Header{"If-Match": {`"` + strconv.FormatUint(revision, 10) + `"`}}
+		r.Header = http.Header{"If-Match": {`"` + strconv.FormatUint(revision, 10) + `"`}}
 	}
-	return requestJSON[bus.Change](ctx, c, r, in)
+	return requestJSON[bus.Change](ctx, c, to, r, in)
 }
 
 // maxPageSize is the largest number of items that the API returns in one page.

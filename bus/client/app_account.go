@@ -83,7 +83,7 @@ func useGrantedInbox(api *Client, account bus.AppAccount) nats.Option {
 	}
 }
 
-// limitBlockedWrites is a nats.Option that closes the connection if a write makes no progress for writeTimeout. It does
+// limitBlockedWrites is a nats.Option that closes the connection if a write makes no progress for netroute.WriteTimeout. It does
 // so by installing a dialer, unless the caller has chosen their own dialer or write timeout. It reads the other
 // options, so it must come last.
 func limitBlockedWrites(o *nats.Options) error {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/pace"
 	"unibus.internal/bus/seal"
 )
 
@@ -181,6 +182,6 @@ func (r *roomKeys) pollEpochs(ctx context.Context) {
 		}
 		r.unlock()
 
-		sleep(ctx, jitter(epochPollInterval))
+		pace.Sleep(ctx, pace.Jitter(epochPollInterval))
 	}
 }

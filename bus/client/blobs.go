@@ -12,24 +12,11 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
-	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/apiconn"
 	"unibus.internal/bus/seal"
 	"unibus.internal/bus/sig"
-)
-
-const (
-	// stallTimeout is how long a transfer may make no progress before the client aborts it and tries
-	// another node. A service tries to store one chunk for up to 20 s.
-	stallTimeout = 30 * time.Second
-	// commitTimeout is how long the client waits for the response after it has sent the whole file.
-	commitTimeout = 45 * time.Second
-	// transferRetryTimeout is how long the client tries to continue an interrupted transfer. It is
-	// longer than two elections.
-	transferRetryTimeout = 40 * time.Second
-	transferRetryDelay   = 300 * time.Millisecond
-	transferBufferSize   = 64 << 10
 )
 
 // BlobOptions are options for PutBlob and GetBlob. The zero value is valid.
@@ -98,12 +85,15 @@ func (c *Client) PutBlob(
 		return bus.BlobChange{}, err
 	}
 
-	u := &upload{cluster: c.cluster, path: path.path, content: content, size: size, digest: sig.Digest(digest.Sum(nil)), options: o}
-	resp, err := runTransfer(ctx, c.cluster, u)
+	u := &apiconn.Upload{
+		Cluster: c.cluster, Path: path.path, Content: content, Size: size, Digest: sig.Digest(digest.Sum(nil)),
+		Replace: o.Replace, Progress: o.Progress,
+	}
+	resp, err := u.Run(ctx)
 	if err != nil {
 		return bus.BlobChange{}, err
 	}
-	return decodeResponse[bus.BlobChange](resp, "an upload")
+	return apiconn.Decode[bus.BlobChange](resp, "an upload")
 }
 
 // isRoomEncrypted reports whether a room's files are encrypted. It returns an error if they are but keys is nil, or if
@@ -197,7 +187,7 @@ func hashContent(ctx context.Context, sum hash.Hash, content io.ReadSeeker) (siz
 		return 0, bus.E(bus.Invalid, "cannot seek to the start of the file: %w", err)
 	}
 
-	buf := make([]byte, transferBufferSize)
+	buf := make([]byte, apiconn.TransferBufferSize)
 	for {
 		n, err := content.Read(buf)
 		sum.Write(buf[:n])
@@ -232,14 +222,14 @@ func (c *Client) GetBlob(ctx context.Context, id bus.RoomID, name bus.BlobName, 
 		return bus.BlobInfo{}, err
 	}
 
-	d := &download{cluster: c.cluster, path: endpoint.path, w: w, sum: sha256.New(), options: o}
+	d := &apiconn.Download{Cluster: c.cluster, Path: endpoint.path, Writer: w, Progress: o.Progress}
 
 	// In an encrypted room, download through a decrypter.
 	if isEncrypted {
 		decrypter := o.Keys.newFileDecryptor(ctx, id, name, w)
-		d.w = decrypter
+		d.Writer = decrypter
 		var file seal.OpenedFile
-		if err = d.run(ctx); err == nil {
+		if err = d.Run(ctx); err == nil {
 			file, err = decrypter.Finish()
 		}
 
@@ -249,7 +239,7 @@ func (c *Client) GetBlob(ctx context.Context, id bus.RoomID, name bus.BlobName, 
 		case bus.Forbidden, bus.Unauthenticated:
 			// These codes can come from the service or from decryption. If there is an ETag, the service did return a
 			// file, so it was decryption that failed: the file doesn't belong in this room.
-			if d.etag != "" {
+			if d.Etag != "" {
 				o.Keys.raiseAlert(id, bus.UserKey{} /* no particular user */, err)
 			}
 			fallthrough
@@ -263,8 +253,8 @@ func (c *Client) GetBlob(ctx context.Context, id bus.RoomID, name bus.BlobName, 
 	}
 
 	// In any other room, download straight to w. The ETag is the file's hash.
-	if err := d.run(ctx); err != nil {
+	if err := d.Run(ctx); err != nil {
 		return bus.BlobInfo{}, err
 	}
-	return bus.BlobInfo{Name: name, Size: d.size, SHA256: strings.Trim(d.etag, `"`)}, nil
+	return bus.BlobInfo{Name: name, Size: d.Size, SHA256: strings.Trim(d.Etag, `"`)}, nil
 }

@@ -6,11 +6,8 @@ import (
 	"crypto/rand"
 	"crypto/tls"
 	"encoding/json"
-	"errors"
-	"fmt"
 	"io"
 	"log/slog"
-	"net"
 	"net/http"
 	"net/url"
 	"slices"
@@ -19,6 +16,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/apiconn"
+	"unibus.internal/bus/internal/netroute"
 	"unibus.internal/bus/sig"
 )
 
@@ -53,9 +52,10 @@ type Config struct {
 // Client calls the unibus HTTP API, signing each request with one user's key. Create one with [New]. It is safe for
 // concurrent use.
 type Client struct {
-	cluster   *cluster
-	batcher   atomic.Pointer[batcher] // nil: batching is off
-	refresher *ssoRefresher           // nil: the user has no single sign-on session
+	cluster     *apiconn.Cluster
+	addressBook *addressBook                    // nil: the URLs do not change
+	batcher     atomic.Pointer[apiconn.Batcher] // nil: batching is off
+	refresher   *ssoRefresher                   // nil: the user has no single sign-on session
 }
 
 // New returns a Client without connecting. It returns a bus.Invalid error if the identity or the addresses are missing,
@@ -65,31 +65,14 @@ func New(cfg Config) (*Client, error) {
 		return nil, bus.E(bus.Invalid, "a client needs an identity to sign requests: set Config.Identity")
 	}
 
-	apiCluster := &cluster{
-		identity: cfg.Identity, now: cfg.Now, rand: cmp.Or(cfg.Rand, rand.Reader),
-		log: cmp.Or(cfg.Log, slog.New(slog.DiscardHandler)), onClock: cfg.OnClock,
+	urls, err := parseAPIURLs(cfg.URLs)
+	if err != nil {
+		return nil, err
 	}
-	if apiCluster.now == nil {
-		apiCluster.now = time.Now
-	}
-
-	var urls []string
-	for _, raw := range cfg.URLs {
-		u, err := url.Parse(strings.TrimSpace(raw))
-		if err != nil || !isHTTPSOrigin(u) {
-			return nil, bus.E(bus.Invalid, "invalid API address %.100q: expected https://host:port", raw)
-		}
-		urls = append(urls, "https://"+u.Host)
-	}
-	if len(urls) == 0 {
-		return nil, bus.E(bus.Invalid, "a client needs at least one API address")
-	}
-	apiCluster.setURLs(urls)
-
-	apiCluster.tlsConfig = func() (*tls.Config, error) { return loadTLSConfig(cfg.TLS, cfg.CAFile) }
 
 	// The CA file is read again at each connect. Read it now too, to report a bad file early.
-	if _, err := apiCluster.tlsConfig(); err != nil {
+	tlsConfig := func() (*tls.Config, error) { return netroute.LoadTLSConfig(cfg.TLS, cfg.CAFile) }
+	if _, err := tlsConfig(); err != nil {
 		return nil, err
 	}
 
@@ -99,29 +82,37 @@ func New(cfg Config) (*Client, error) {
 		cfg.Profile = Profile{}
 	}
 
-	apiCluster.routes = newRoutes(cfg.Proxy, cfg.Profile.Dir)
-	apiCluster.routes.minStepTimeout = cfg.MinStepTimeout
-	apiCluster.addressBook = newAddressBook(cfg.Profile, apiCluster.log)
-
-	transport := &http.Transport{
-		DialTLSContext: func(ctx context.Context, _, address string) (net.Conn, error) {
-			return apiCluster.dialTLS(ctx, address)
-		},
-		IdleConnTimeout:       idleTimeout,
-		ExpectContinueTimeout: readTimeout,
-		DisableCompression:    true,
+	clusterCfg := apiconn.Config{
+		Identity: cfg.Identity, Now: cfg.Now, Rand: cmp.Or(cfg.Rand, rand.Reader),
+		Log: cmp.Or(cfg.Log, slog.New(slog.DiscardHandler)), OnClock: cfg.OnClock, TLSConfig: tlsConfig,
+		Routes: netroute.New(netroute.Config{Proxy: cfg.Proxy, Dir: cfg.Profile.Dir, MinStepTimeout: cfg.MinStepTimeout}),
 	}
-	apiCluster.http = &http.Client{Transport: transport, CheckRedirect: refuseRedirect}
+	if clusterCfg.Now == nil {
+		clusterCfg.Now = time.Now
+	}
+	book := newAddressBook(cfg.Profile, clusterCfg.Log)
+	if book != nil {
+		clusterCfg.OnNodes = book.updateFromHeader
+	}
 
-	// File transfers get larger buffers and a new connection each. On a reused connection, net/http could silently
-	// resend a request.
-	transferTransport := transport.Clone()
-	transferTransport.DisableKeepAlives = true
-	transferTransport.WriteBufferSize = transferBufferSize
-	transferTransport.ReadBufferSize = transferBufferSize
-	apiCluster.transferClient = &http.Client{Transport: transferTransport, CheckRedirect: refuseRedirect}
+	apiCluster := apiconn.New(urls, clusterCfg)
+	return &Client{cluster: apiCluster, addressBook: book, refresher: newSSORefresher(cfg.SignIn, apiCluster)}, nil
+}
 
-	return &Client{cluster: apiCluster, refresher: newSSORefresher(cfg.SignIn, apiCluster)}, nil
+// parseAPIURLs checks that there is at least one API address, and returns each as https://host[:port].
+func parseAPIURLs(addresses []string) ([]string, error) {
+	var urls []string
+	for _, raw := range addresses {
+		u, err := url.Parse(strings.TrimSpace(raw))
+		if err != nil || !isHTTPSOrigin(u) {
+			return nil, bus.E(bus.Invalid, "invalid API address %.100q: expected https://host:port", raw)
+		}
+		urls = append(urls, "https://"+u.Host)
+	}
+	if len(urls) == 0 {
+		return nil, bus.E(bus.Invalid, "a client needs at least one API address")
+	}
+	return urls, nil
 }
 
 // isHTTPSOrigin reports whether u is https://host[:port] and nothing more.
@@ -130,19 +121,15 @@ func isHTTPSOrigin(u *url.URL) bool {
 	return u.Scheme == "https" && u.Host != "" && !hasMore
 }
 
-// refuseRedirect keeps an http.Client from following redirects, because a request's signature is valid for only one
-// server and path.
-func refuseRedirect(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-
 // Close closes idle connections. Running calls continue. If a single sign-on refresh is waiting for a slow identity
 // provider, Close waits for it, because the session is lost if the application exits first.
 func (c *Client) Close() {
 	c.refresher.finish()
-	c.cluster.http.CloseIdleConnections()
+	c.cluster.CloseIdleConnections()
 }
 
 // Key returns the public key of the identity.
-func (c *Client) Key() bus.UserKey { return c.cluster.identity.Key() }
+func (c *Client) Key() bus.UserKey { return c.cluster.Identity.Key() }
 
 // Do sends one signed request and returns the response, whatever its status: see ErrorOf. The error is
 // set only if there was no response. path begins with a slash and may contain a query. body is JSON or
@@ -154,77 +141,56 @@ func (c *Client) Key() bus.UserKey { return c.cluster.identity.Key() }
 func (c *Client) Do(
 	ctx context.Context, method, path string, body []byte,
 ) (status int, header http.Header, respBody []byte, err error) {
-	resp, err := c.send(ctx, request{
-		method: method, apiPath: pathOf(path), body: body,
-		idempotent: slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodPut, http.MethodDelete}, method),
+	resp, err := c.send(ctx, apiconn.Request{
+		Method: method, Path: path, Body: body,
+		Idempotent: slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodPut, http.MethodDelete}, method),
 	})
 	if err != nil {
 		return 0, nil, nil, err
 	}
-	return resp.status, resp.header, resp.body, nil
+	return resp.Status, resp.Header, resp.Body, nil
 }
 
-// send sends a request, in a batch if batching is enabled.
-func (c *Client) send(ctx context.Context, r request) (*response, error) {
-	return sendWithRefresh(ctx, c, r)
-}
-
-// requestJSON sends r and decodes the JSON response into a T. If body is not nil, it is sent as JSON. An error response
-// is returned as a *bus.Error.
-func requestJSON[T any](ctx context.Context, c *Client, r request, body any) (out T, err error) {
-	if r.err != nil {
-		return out, r.err // the request's path is invalid
+// send sends a request, in a batch if possible. If the nodes reject the caller, it
+// refreshes the single sign-on access and retries: a rejected request has had no effect.
+func (c *Client) send(ctx context.Context, r apiconn.Request) (*apiconn.Response, error) {
+	attempt := func() (*apiconn.Response, error) {
+		if batcher := c.batcher.Load(); batcher != nil {
+			return batcher.Send(ctx, r)
+		}
+		return c.cluster.Send(ctx, r)
 	}
 
+	c.refresher.refreshIfDue(ctx)
+	began := c.cluster.Now()
+	resp, err := attempt()
+	if err == nil && resp.Status == http.StatusUnauthorized && c.refresher.refreshAfterRejection(ctx, began) {
+		return attempt()
+	}
+	return resp, err
+}
+
+// requestJSON sends r to the path to, and decodes the JSON response into a T. If body is not nil, it is sent as JSON. An
+// error response is returned as a *bus.Error.
+func requestJSON[T any](ctx context.Context, c *Client, to apiPath, r apiconn.Request, body any) (out T, err error) {
+	if to.err != nil {
+		return out, to.err
+	}
+	r.Path = to.path
+	r.WantsJSON = true
+
 	if body != nil {
-		if r.body, err = json.Marshal(body); err != nil {
+		r.Body, err = json.Marshal(body)
+		if err != nil {
 			return out, bus.E(bus.Invalid, "cannot encode the request: %w", err)
 		}
 	}
 
-	r.wantsJSON = true
 	resp, err := c.send(ctx, r)
 	if err != nil {
 		return out, err
 	}
-	return decodeResponse[T](resp, r.method+" "+r.path)
-}
-
-// decodeResponse decodes the JSON body of a response, or returns the service's error. requestName identifies the
-// request in error messages.
-func decodeResponse[T any](resp *response, requestName string) (out T, err error) {
-	if !isSuccess(resp.status) {
-		return out, resp.apiError()
-	}
-	if err := json.Unmarshal(resp.body, &out); err != nil {
-		return out, bus.E(bus.Internal, "unexpected response to %s: %w", requestName, err)
-	}
-	return out, nil
-}
-
-// apiError converts an error response into a *bus.Error. It gives a more helpful error if the node rejected the host
-// name in the request, or if a conflict may have been caused by an earlier attempt of the same request.
-func (r *response) apiError() error {
-	apiErr := ErrorOf(r.status, r.header, r.body)
-
-	// The node says in a header whether the host name is why it rejected the request.
-	host := strings.TrimPrefix(r.node, "https://")
-	switch r.header.Get(bus.HostStatusHeader) {
-	case bus.HostUnknown:
-		return bus.E(bus.Unauthenticated, "this API does not answer to the name %s", host).
-			WithHint("connect with a different hostname, or add %s to UNIBUS_AUTHORITIES on every node", host)
-	case bus.HostChanged:
-		return bus.E(bus.Unauthenticated, "something before the API has changed the name %s in the Host header", host).
-			WithHint("make the proxy pass on the Host header; nginx: proxy_set_header Host $http_host; Caddy: header_up Host {hostport}")
-	}
-
-	// maybeApplied means that an earlier attempt of this request got no response.
-	if busErr := new(bus.Error); r.maybeApplied && errors.As(apiErr, &busErr) && busErr.Code == bus.Conflict {
-		annotated := *busErr
-		annotated.Msg += " (an earlier attempt got no response, and may have succeeded)"
-		return &annotated
-	}
-	return apiErr
+	return apiconn.Decode[T](resp, r.Method+" "+r.Path)
 }
 
 // ErrorOf converts a response from [Client.Do] into a *bus.Error, or returns nil if the status is 2xx. An error
@@ -233,53 +199,18 @@ func (r *response) apiError() error {
 // A response from anything else, such as a proxy, becomes Unavailable, Invalid or Internal. It never becomes Forbidden
 // or NotFound, so you can't mistake it for a decision by unibus.
 func ErrorOf(status int, header http.Header, body []byte) error {
-	if isSuccess(status) {
-		return nil
-	}
+	return apiconn.ErrorOf(status, header, body)
+}
 
-	// An error from unibus is a JSON problem document whose type ends with the error code.
-	var problem bus.Problem
-	contentType, _, _ := strings.Cut(header.Get("Content-Type"), ";")
-	var errorCode string
-	var isFromUnibus bool
-	if contentType == "application/problem+json" && json.Unmarshal(body, &problem) == nil {
-		errorCode, isFromUnibus = strings.CutPrefix(problem.Type, bus.ProblemType)
-	}
-	cause := fmt.Errorf("status %d, request %q", status, problem.RequestID)
+// DialTLS opens a TLS connection to host:port as a Client does. It connects directly. If that fails or takes long, it
+// also tries the proxy that HTTPS_PROXY specifies, unless NO_PROXY excludes the host. It gives up after 4 s.
+func DialTLS(ctx context.Context, address string, config *tls.Config) (*tls.Conn, error) {
+	return netroute.New(netroute.Config{}).DialTLS(ctx, address, config)
+}
 
-	switch {
-	case !isFromUnibus && isUnavailableStatus(status):
-		return bus.E(bus.Unavailable, "the response is not from unibus but from a proxy in front of it, with status %d", status).
-			WithHint("unibusctl cluster status")
-	case !isFromUnibus && status == http.StatusRequestEntityTooLarge:
-		return bus.E(bus.Invalid, "a proxy before the API takes no request of this size").
-			WithHint("raise the proxy's request size limit; for nginx: client_max_body_size 0;")
-	case !isFromUnibus:
-		serverNote := ""
-		if server := header.Get("Server"); server != "" {
-			serverNote = fmt.Sprintf(" but from %.40q", server)
-		}
-		return bus.E(bus.Internal, "the response is not from unibus%s, with status %d", serverNote, status).
-			WithHint("unibusctl env shows the address in use")
-	}
-
-	busErr := &bus.Error{
-		Code: bus.Code(errorCode), Msg: problem.Detail, Hint: problem.Hint,
-		Err: cause, Reason: problem.Reason, Room: problem.Room,
-	}
-
-	// Any other code is reported as Internal.
-	if !slices.Contains([]bus.Code{
-		bus.Invalid, bus.Unauthenticated, bus.Forbidden, bus.NotFound, bus.Conflict,
-		bus.Unavailable,
-	}, busErr.Code) {
-		busErr.Code = bus.Internal
-	}
-	if busErr.Msg == "" {
-		busErr.Msg = strings.ToLower(problem.Title)
-		if problem.RequestID != "" {
-			busErr.Msg += ", request " + problem.RequestID
-		}
-	}
-	return busErr
+// EnableBatching makes the Client combine concurrent calls into one HTTP request, which costs the cluster much less.
+// Each call returns when its whole batch is complete. It is meant for admins who make many changes at once. Other users'
+// calls are sent one at a time.
+func (c *Client) EnableBatching() {
+	c.batcher.CompareAndSwap(nil, apiconn.NewBatcher(c.cluster))
 }

@@ -31,6 +31,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/apiconn"
 	"unibus.internal/bus/internal/nkey"
 	"unibus.internal/bus/sig"
 )
@@ -384,7 +385,7 @@ func TestSignatureIsBoundToInstance(t *testing.T) {
 	create := func() error { _, err := c.CreateRoom(t.Context(), bus.NewRoom{Room: "r"}); return err }
 	remove := func() error { _, err := c.RemoveMember(t.Context(), "r", "a"); return err }
 	many := func() (err error) {
-		for range minAcceptedToBind - 1 {
+		for range apiconn.MinAcceptedToBind - 1 {
 			err = errors.Join(err, read())
 		}
 		return err
@@ -401,17 +402,17 @@ func TestSignatureIsBoundToInstance(t *testing.T) {
 		{"after a restart", func() error { node.instanceID.Store(strings.Repeat("b", 22)); return read() }, 5, 2, 1},
 		{"the next one", read, 6, 2, 1},
 		{"later", func() error {
-			c.cluster.now = func() time.Time { return time.Now().Add(sharedAddressTTL + time.Second) }
-			node.clockOffset = sharedAddressTTL
+			c.cluster.Now = func() time.Time { return time.Now().Add(apiconn.SharedAddressTTL + time.Second) }
+			node.clockOffset = apiconn.SharedAddressTTL
 			return read()
 		}, 7, 3, 1},
-		{"many more", many, 7 + minAcceptedToBind - 1, 3 + minAcceptedToBind - 1, 1},
-		{"a change by one that is alone", remove, 7 + minAcceptedToBind, 3 + minAcceptedToBind, 1},
+		{"many more", many, 7 + apiconn.MinAcceptedToBind - 1, 3 + apiconn.MinAcceptedToBind - 1, 1},
+		{"a change by one that is alone", remove, 7 + apiconn.MinAcceptedToBind, 3 + apiconn.MinAcceptedToBind, 1},
 		{"an answer without sense", func() error {
 			node.instanceID.Store("b")
 			return read()
-		}, 8 + minAcceptedToBind, 4 + minAcceptedToBind, 2},
-		{"after it", read, 9 + minAcceptedToBind, 4 + minAcceptedToBind, 2},
+		}, 8 + apiconn.MinAcceptedToBind, 4 + apiconn.MinAcceptedToBind, 2},
+		{"after it", read, 9 + apiconn.MinAcceptedToBind, 4 + apiconn.MinAcceptedToBind, 2},
 	} {
 		if err := step.do(); err != nil || node.requests.Load() != step.asked ||
 			node.boundRequests.Load() != step.bound || node.misdirectedRequests.Load() != step.others {
@@ -739,7 +740,7 @@ func TestContextCancelsRequest(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	if took := time.Since(started); took >= readTimeout { // that timeout would end the requests too
+	if took := time.Since(started); took >= apiconn.ReadTimeout { // that timeout would end the requests too
 		t.Errorf("it took %s", took)
 	}
 	if _, err := c.SetMember(changeCtx, "r", "a", bus.Writer); !strings.Contains(err.Error(), "may or may not have been carried out") {

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/netroute"
 	"unibus.internal/bus/sig"
 )
 
@@ -137,14 +138,14 @@ func TestDialSignsNonces(t *testing.T) {
 	}
 }
 
-// A server may take a message slowly. If it takes nothing for writeTimeout, the connection
+// A server may take a message slowly. If it takes nothing for netroute.WriteTimeout, the connection
 // is closed, and the message is sent over the next one.
 func TestWriteTimeoutReconnects(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		go func() {
 			for range 3 {
-				<-time.After(writeTimeout - 1)
+				<-time.After(netroute.WriteTimeout - 1)
 				_, _ = far.Read(make([]byte, 1))
 			}
 		}()
@@ -161,7 +162,7 @@ func TestWriteTimeoutReconnects(t *testing.T) {
 			_, err := writeTimeoutConn{near}.Write([]byte("x"))
 			return err
 		})
-		if took := time.Since(began); err != nil || tries != 2 || took != writeTimeout+minReconnectDelay {
+		if took := time.Since(began); err != nil || tries != 2 || took != netroute.WriteTimeout+minReconnectDelay {
 			t.Errorf("%v, after %d tries and %s", err, tries, took)
 		}
 		if _, err := far.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {

@@ -140,7 +140,7 @@ func TestEnvironmentWithCredential(t *testing.T) {
 		requireNoError(t, err)
 		_, err = cfg.API.Me(t.Context())
 		requireNoError(t, err)
-		if urls := cfg.API.cluster.urls(); len(urls) != 3 || cfg.Identity.Key() != cfg.API.Key() {
+		if urls := cfg.API.cluster.URLs(); len(urls) != 3 || cfg.Identity.Key() != cfg.API.Key() {
 			t.Errorf("it knows %v", urls)
 		}
 		cfg.API.Close()

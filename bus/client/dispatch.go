@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/pace"
 	"unibus.internal/bus/seal"
 )
 
@@ -180,7 +181,7 @@ func (r *RoomSubscription) waitForKeyAndDecrypt(ctx context.Context, m Message) 
 		if isNotOutage {
 			backoffRounds = attempt
 		}
-		if !sleep(ctx, backoffAfter(backoffRounds)) {
+		if !pace.Sleep(ctx, backoffAfter(backoffRounds)) {
 			return decrypted, err
 		}
 	}

@@ -2,9 +2,7 @@ package client
 
 import (
 	"errors"
-	"io"
 	"net"
-	"net/http"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -19,25 +17,6 @@ func frozenAddress(t *testing.T) string {
 	}
 	t.Cleanup(func() { _ = l.Close() })
 	return l.Addr().String()
-}
-
-// A read fails over from a frozen node as soon as another node responds, without waiting for its own
-// timeout.
-func TestReadFailsOverFromFrozenNode(t *testing.T) {
-	t.Parallel()
-	f := newFakeNode(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, `{}`) })
-	api := f.client(t, newIdentity(t))
-	defer api.Close()
-	c := api.cluster
-	c.setURLs([]string{"https://" + frozenAddress(t), c.urls()[0]})
-	var err error
-	for range 10 { // on a busy machine the timeout can be first
-		if _, _, err = c.sendOnce(t.Context(), 0,
-			request{apiPath: pathOf("/v1/me"), method: http.MethodGet}); errors.Is(err, errFrozen) {
-			return
-		}
-	}
-	t.Errorf("the attempt ends with %v", err)
 }
 
 // Only the first server of a new connection gets the short greeting timeout.

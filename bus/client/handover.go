@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus/internal/pace"
 )
 
 // handoverLoop moves the Conn to a new NATS connection (a handover) whenever handoverSignal fires, for example after
@@ -15,7 +17,7 @@ import (
 func (c *Conn) handoverLoop(ctx context.Context) {
 	for waitForSignal(ctx, c.handoverSignal) {
 		// Wait briefly, so that several signals cause only one move and a room's clients don't all reconnect at once.
-		if !sleep(ctx, reconnectHintDelay+rand.N(reconnectHintJitter)) {
+		if !pace.Sleep(ctx, reconnectHintDelay+rand.N(reconnectHintJitter)) {
 			return
 		}
 		select { // the new connection covers all signals so far
@@ -25,7 +27,7 @@ func (c *Conn) handoverLoop(ctx context.Context) {
 
 		if err := c.handOver(ctx); err != nil && ctx.Err() == nil {
 			c.log.Warn("cannot open a new connection; keeping the old one", "err", err)
-			sleep(ctx, minReconnectDelay)
+			pace.Sleep(ctx, minReconnectDelay)
 			notify(c.handoverSignal)
 		}
 	}
@@ -51,7 +53,7 @@ func (c *Conn) handOver(ctx context.Context) error {
 	c.mu.Unlock()
 	if err == nil {
 		// Use a fresh timeout, because on a distant network the login alone can use up connectCtx.
-		flushCtx, cancel := context.WithTimeout(ctx, c.transport.routes.stepTimeout(handoverTimeout))
+		flushCtx, cancel := context.WithTimeout(ctx, c.transport.routes.StepTimeout(handoverTimeout))
 		defer cancel()
 		err = newConn.nc.FlushWithContext(flushCtx) // now the new server has all subscriptions
 	}
@@ -84,7 +86,7 @@ func (c *Conn) handOver(ctx context.Context) error {
 	// because the old server may already have chosen the old subscription for a message.
 	_ = newConn.nc.FlushTimeout(handoverTimeout)
 	if oldConn.nc.IsConnected() && !oldConn.unresponsive.Load() {
-		sleep(ctx, handoverOverlap)
+		pace.Sleep(ctx, handoverOverlap)
 	}
 
 	// Step 4: start draining the old NATS subscriptions, and let the new ones take their place.

@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/pace"
 )
 
 // History returns one page of a durable room's stored messages; see Client.Messages. It calls DialConfig.OnMissed for
@@ -131,7 +132,7 @@ func (r *Room) checkSeqReached(ctx context.Context, seq uint64) (newestAt time.T
 					"or an older state of the room was restored", r.id, nextSeq-1, seq).
 				WithHint("start from a time instead: unibusctl room sub %s --from 1h", r.id)
 		}
-		if !sleep(ctx, backoffAfter(attempt)) {
+		if !pace.Sleep(ctx, backoffAfter(attempt)) {
 			return time.Time{}, bus.E(bus.Unavailable, "can't determine the last message in room %s: %w", r.id, ctx.Err())
 		}
 	}

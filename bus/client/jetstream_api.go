@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/pace"
 )
 
 const (
@@ -104,7 +105,7 @@ func (c *Conn) requestUntilAnswered(
 			lastFailure = errors.New("the connection is " + string(status))
 		}
 
-		if !sleep(ctx, retry.next()) {
+		if !pace.Sleep(ctx, retry.Next()) {
 			return nil, wasRetried, bus.E(bus.Unavailable, "the cluster didn't respond in time: %w",
 				lastFailure).WithHint("unibusctl cluster status")
 		}

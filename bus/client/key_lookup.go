@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/pace"
 	"unibus.internal/bus/seal"
 )
 
@@ -64,7 +65,7 @@ func (r *roomKeys) refetchKeys(ctx context.Context, epoch uint64, since time.Tim
 			return err
 		}
 
-		if !sleep(ctx, wait) {
+		if !pace.Sleep(ctx, wait) {
 			return bus.E(bus.Unavailable, "the key of epoch %d of room %s is not known yet: %w", epoch, r.roomID, ctx.Err())
 		}
 	}

@@ -8,6 +8,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/apiconn"
+	"unibus.internal/bus/internal/pace"
 )
 
 const (
@@ -28,15 +30,15 @@ type requestExpiry struct {
 }
 
 // formatExpiry returns the value of bus.ExpiresHeader, on the cluster's clock, for a live request whose sender waits
-// until deadline. Two hosts' estimates of that clock can differ by clockResolution, so the request is valid for at
+// until deadline. Two hosts' estimates of that clock can differ by apiconn.ClockResolution, so the request is valid for at
 // least that long.
 func (c *Conn) formatExpiry(deadline time.Time) string {
 	apiCluster := c.cfg.API.cluster
-	clusterNow, isFresh := apiCluster.clock.clusterTime(apiCluster.now(), requesterClockAge)
+	clusterNow, isFresh := apiCluster.Clock.ClusterTime(apiCluster.Now(), requesterClockAge)
 	if !isFresh {
 		notify(c.refreshRoomsSignal) // the refresh makes an API request, which reads the clock for later requests
 	}
-	return clusterNow.Add(max(time.Until(deadline), clockResolution)).UTC().Format(time.RFC3339Nano)
+	return clusterNow.Add(max(time.Until(deadline), apiconn.ClockResolution)).UTC().Format(time.RFC3339Nano)
 }
 
 // extractExpiryHeader removes bus.ExpiresHeader from a live request that has just arrived, and returns its expiry.
@@ -79,14 +81,14 @@ func (r *Room) CheckRequest(ctx context.Context, m Message) error {
 // again. If that fails, it errs on the safe side and returns true.
 func (c *Client) hasPassed(ctx context.Context, t time.Time) bool {
 	apiCluster := c.cluster
-	localNow := apiCluster.now()
-	clusterNow, isFresh := apiCluster.clock.clusterTime(localNow, responderClockAge)
+	localNow := apiCluster.Now()
+	clusterNow, isFresh := apiCluster.Clock.ClusterTime(localNow, responderClockAge)
 
 	if !isFresh && (localNow.After(t) || clusterNow.After(t)) {
 		ctx, cancel := context.WithTimeout(ctx, clockReadTimeout)
 		defer cancel()
 		_, _ = c.Me(ctx) // called only to read the cluster's clock from the response
-		clusterNow, isFresh = apiCluster.clock.clusterTime(apiCluster.now(), responderClockAge)
+		clusterNow, isFresh = apiCluster.Clock.ClusterTime(apiCluster.Now(), responderClockAge)
 		return !isFresh || clusterNow.After(t)
 	}
 	return clusterNow.After(t)
@@ -111,7 +113,7 @@ func (p *pauseDetector) start(ctx context.Context) {
 		// Calling earliestArrival records the heartbeat. Its result isn't needed here.
 		p.earliestArrival(time.Now())
 		go func() {
-			for sleep(ctx, awakeInterval) {
+			for pace.Sleep(ctx, awakeInterval) {
 				p.earliestArrival(time.Now())
 			}
 		}()

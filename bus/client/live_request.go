@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/nkey"
+	"unibus.internal/bus/internal/pace"
 )
 
 // maxRequestTimeout is the longest that a live request can last. After that, the nodes stop forwarding its responses.
@@ -171,7 +172,7 @@ func (r *liveRequest) sendUntilDelivered(ctx context.Context) (Message, error) {
 			err = bus.E(bus.Unavailable, "not sent: %w", err)
 		}
 
-		if !canRetry || !sleep(ctx, retry.next()) {
+		if !canRetry || !pace.Sleep(ctx, retry.Next()) {
 			return response, err
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nuid"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/pace"
 )
 
 const (
@@ -111,7 +112,7 @@ func (r *Room) awaitResponderPermission(ctx context.Context, topic string) error
 		if err := r.conn.checkWriteDenied(r.id, started, true /* denied */); err != nil {
 			return err
 		}
-		if !sleep(ctx, retry.next()) {
+		if !pace.Sleep(ctx, retry.Next()) {
 			return bus.E(bus.Unavailable, "not subscribed: %w", ctx.Err())
 		}
 	}

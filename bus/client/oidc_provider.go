@@ -21,6 +21,7 @@ import (
 	"golang.org/x/oauth2/clientcredentials"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/apiconn"
 )
 
 // Provider holds the settings for signing in with an OpenID Connect (OIDC) identity provider, including its
@@ -135,7 +136,7 @@ func explainDiscoveryError(issuer string, status int, err error) error {
 		err = fmt.Errorf("it responds with status %d", status)
 	}
 
-	return bus.E(bus.Unavailable, "the identity provider %s cannot be used: %w", issuer, unwrapURLError(err)).
+	return bus.E(bus.Unavailable, "the identity provider %s cannot be used: %w", issuer, apiconn.UnwrapURLError(err)).
 		WithHint("%s", bus.ShellLiteral(hint))
 }
 
@@ -152,7 +153,7 @@ func (p Provider) exchange(ctx context.Context, form url.Values, proxy func(*htt
 	ctx, cancel := context.WithTimeout(ctx, tokenTimeout)
 	defer cancel()
 	// A secret must never go to the target of a redirect.
-	ctx = oidc.ClientContext(ctx, &http.Client{Transport: p.newTransport(proxy), CheckRedirect: refuseRedirect})
+	ctx = oidc.ClientContext(ctx, &http.Client{Transport: p.newTransport(proxy), CheckRedirect: apiconn.RefuseRedirect})
 
 	basicAuth := p.BasicAuth
 	token, err := p.requestToken(ctx, form, basicAuth)
@@ -220,7 +221,7 @@ func needsScopes(err error) bool {
 func (p Provider) explainTokenError(err error) error {
 	response := new(oauth2.RetrieveError)
 	if !errors.As(err, &response) {
-		return bus.E(bus.Unavailable, "the identity provider %s does not answer: %w", p.Issuer, unwrapURLError(err)).
+		return bus.E(bus.Unavailable, "the identity provider %s does not answer: %w", p.Issuer, apiconn.UnwrapURLError(err)).
 			WithHint("repeat the command")
 	}
 

@@ -204,7 +204,7 @@ func TestRefreshUsesTheProxy(t *testing.T) {
 	f := newRefreshFixture(t, http.NotFound)
 	proxy := httptest.NewServer(respondJSON(http.StatusOK, newTokens))
 	defer proxy.Close()
-	f.cluster.routes.proxy = func(r *http.Request) (*url.URL, error) {
+	f.cluster.Routes.Proxy = func(r *http.Request) (*url.URL, error) {
 		if r.URL.Scheme != "http" { // the node
 			return nil, nil
 		}

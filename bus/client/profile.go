@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/safefile"
 )
 
 // Profile holds a user's connection settings: the addresses of the cluster, its CA and the user's key. It is stored as
@@ -226,7 +227,7 @@ func (p Profile) Save() error {
 		err = os.MkdirAll(p.Dir, 0o700)
 	}
 	if err == nil {
-		err = replaceFile(filepath.Join(p.Dir, profileFile), append(data, '\n'))
+		err = safefile.Replace(filepath.Join(p.Dir, profileFile), append(data, '\n'))
 	}
 	if err != nil {
 		return bus.E(bus.Invalid, "profile %s cannot be written: %w", p.Name, err)
@@ -249,7 +250,7 @@ func SelectProfile(getenv func(string) string, name string) error {
 		return err
 	}
 
-	if err := replaceFile(filepath.Join(filepath.Dir(dir), selectedProfileFile), []byte(name)); err != nil {
+	if err := safefile.Replace(filepath.Join(filepath.Dir(dir), selectedProfileFile), []byte(name)); err != nil {
 		return bus.E(bus.Invalid, "profile %s cannot be selected: %w", name, err)
 	}
 	return nil

@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nuid"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/pace"
 )
 
 // checkWriteDenied decides whether to give up after a failed attempt to publish in room id. It returns a bus.Forbidden
@@ -58,7 +59,7 @@ const publishLockInterval = 5 * time.Millisecond
 // seconds while the Conn is moving away from an unresponsive server.
 func (c *Conn) lockForPublish(ctx context.Context) error {
 	for !c.publishMu.TryRLock() {
-		if !sleep(ctx, publishLockInterval) {
+		if !pace.Sleep(ctx, publishLockInterval) {
 			return ctx.Err()
 		}
 	}
@@ -158,7 +159,7 @@ func (c *Conn) retryDenied(ctx context.Context, id bus.RoomID, m *nats.Msg) erro
 			return bus.E(bus.Unavailable, "not sent: %w", errors.Join(ctx.Err(), errDenied))
 		case <-c.openCtx.Done():
 			return bus.E(bus.Unavailable, "not sent: the connection is closed")
-		case <-time.After(jitter(retry.next())):
+		case <-time.After(pace.Jitter(retry.Next())):
 		}
 
 		if err := c.publishAndWait(ctx, id, m); !errors.Is(err, errDenied) {

@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/pace"
 )
 
 // retryUntilStored waits for the acknowledgement of attempt, and resends m until it is stored or rejected for good, or
@@ -50,7 +51,7 @@ type publishRetry struct {
 	room    *Room
 	message *nats.Msg
 	future  *PublishFuture
-	backoff backoff
+	backoff pace.Backoff
 
 	firstSentAt    time.Time
 	graceStartedAt time.Time // the start of permissionGracePeriod
@@ -113,7 +114,7 @@ func (p *publishRetry) handleRejection(ctx context.Context, ack bus.Recorded) er
 	roomFullErr.Err = ErrRoomFull
 	p.roomFullCount++
 	if p.roomFullCount < maxRoomFullRetries {
-		p.backoff.delay = minRetryDelay / 2 // keep the delay short, instead of letting it double
+		p.backoff.Delay = minRetryDelay / 2 // keep the delay short, instead of letting it double
 	} else if !p.maybeStored {
 		return roomFullErr
 	}
@@ -158,7 +159,7 @@ func (p *publishRetry) pause(ctx context.Context, failed *pendingAck) {
 		select {
 		case <-ctx.Done():
 		case <-c.openCtx.Done():
-		case <-time.After(jitter(p.backoff.next())):
+		case <-time.After(pace.Jitter(p.backoff.Next())):
 		}
 	}
 

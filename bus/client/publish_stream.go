@@ -17,6 +17,9 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/apiconn"
+	"unibus.internal/bus/internal/netroute"
+	"unibus.internal/bus/internal/pace"
 	"unibus.internal/bus/sig"
 	"unibus.internal/bus/wire/line"
 )
@@ -77,7 +80,7 @@ type streamPool struct {
 // streamBackoff delays the next attempt to open a publish stream to a node.
 type streamBackoff struct {
 	until  time.Time
-	delays backoff
+	delays pace.Backoff
 }
 
 func newStreamPool(c *Conn) *streamPool {
@@ -152,11 +155,11 @@ func (s *streamPool) runStream(node string) {
 	delays := previous.delays
 	switch {
 	case errors.Is(err, errStreamUnsupported):
-		delays = backoff{delay: noStreamBackoff, limit: maxStreamBackoff}
+		delays = pace.Backoff{Delay: noStreamBackoff, Limit: maxStreamBackoff}
 	case !hasFailedBefore || time.Since(openedAt) > streamStableAfter:
-		delays = backoff{delay: minStreamBackoff, limit: maxStreamBackoff}
+		delays = pace.Backoff{Delay: minStreamBackoff, Limit: maxStreamBackoff}
 	}
-	until := time.Now().Add(jitter(delays.next()))
+	until := time.Now().Add(pace.Jitter(delays.Next()))
 	s.backoffs[node] = streamBackoff{until, delays}
 	s.conn.log.Debug("no publish stream to the node", "node", node, "err", err)
 }
@@ -178,7 +181,7 @@ func (s *streamPool) dialAny(node string) (stream *publishStream, in *bufio.Read
 
 	ctx, cancel := context.WithCancel(s.conn.activeCtx)
 	defer cancel()
-	urlCount := len(s.conn.cfg.API.cluster.urls())
+	urlCount := len(s.conn.cfg.API.cluster.URLs())
 	results := make(chan result, urlCount)
 
 	// Wait for every dial that was started, so that no surplus connection is left open.
@@ -226,17 +229,17 @@ func (s *streamPool) dialAny(node string) (stream *publishStream, in *bufio.Read
 // acks. It returns errStreamUnsupported if that address can't provide the stream.
 func (s *streamPool) dial(ctx context.Context, i int, node string) (*publishStream, *bufio.Reader, error) {
 	apiCluster := s.conn.cfg.API.cluster
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout+tlsTimeout)
+	ctx, cancel := context.WithTimeout(ctx, netroute.DialTimeout+netroute.TLSTimeout)
 	defer cancel()
 
 	// The loop repeats at most once, after a correction of the clock.
 	for tries := 0; ; tries++ {
-		config, err := apiCluster.tlsConfig()
+		config, err := apiCluster.TLSConfig()
 		if err != nil {
 			return nil, nil, err
 		}
 		config.NextProtos = []string{"http/1.1"} // HTTP/2 has no Upgrade
-		conn, err := apiCluster.routes.dialTLS(ctx, hostPort(apiCluster.urls()[i]), config)
+		conn, err := apiCluster.Routes.DialTLS(ctx, netroute.HostPort(apiCluster.URLs()[i]), config)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -253,22 +256,22 @@ func (s *streamPool) dial(ctx context.Context, i int, node string) (*publishStre
 		if err != nil {
 			return nil, nil, err
 		}
-		switch rejection.status {
+		switch rejection.Status {
 		case http.StatusNotFound, http.StatusConflict, http.StatusForbidden:
 			return nil, nil, errStreamUnsupported
 		case http.StatusUnauthorized: // our clock may be wrong
-			if tries == 0 && apiCluster.correctClock(i, rejection) {
+			if tries == 0 && apiCluster.CorrectClock(i, rejection) {
 				continue
 			}
 		}
-		return nil, nil, fmt.Errorf("status %d", rejection.status)
+		return nil, nil, fmt.Errorf("status %d", rejection.Status)
 	}
 }
 
 // upgrade sends the signed HTTP Upgrade request that turns conn, a connection to the API address with index i, into a
 // publish stream to node. On success it returns the reader for the stream. If the node rejects the request, it returns
 // the node's response instead.
-func (s *streamPool) upgrade(ctx context.Context, conn *tls.Conn, i int, node string) (*bufio.Reader, *response, error) {
+func (s *streamPool) upgrade(ctx context.Context, conn *tls.Conn, i int, node string) (*bufio.Reader, *apiconn.Response, error) {
 	apiCluster := s.conn.cfg.API.cluster
 
 	// Include a value that is unique to this TLS session, so that the signature can't be used on another connection.
@@ -284,9 +287,9 @@ func (s *streamPool) upgrade(ctx context.Context, conn *tls.Conn, i int, node st
 		query.Set("name", strings.ToValidUTF8(clientName[:min(len(clientName), maxStreamNameBytes)], ""))
 	}
 
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, apiCluster.urls()[i]+"/v1/line?"+query.Encode(), http.NoBody)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, apiCluster.URLs()[i]+"/v1/line?"+query.Encode(), http.NoBody)
 	if err == nil {
-		err = apiCluster.sign(req, i, sig.DigestOf(nil), "" /* any process */)
+		err = apiCluster.Sign(req, i, sig.DigestOf(nil), "" /* any process */)
 	}
 	if err != nil {
 		return nil, nil, err
@@ -309,7 +312,7 @@ func (s *streamPool) upgrade(ctx context.Context, conn *tls.Conn, i int, node st
 	}
 
 	defer func() { _ = resp.Body.Close() }()
-	rejection, err := readResponse(resp, maxUpgradeResponseBytes)
+	rejection, err := apiconn.ReadResponse(resp, maxUpgradeResponseBytes)
 	return nil, rejection, err
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/pace"
 )
 
 // The servers accept a result from any delivery of a job, however old. A late Nak would start the job again while
@@ -85,7 +86,7 @@ func newClaim(w *worker, job *Job) *claim {
 	ctx, cancel := context.WithCancel(w.reportCtx)
 	var progressReports sync.WaitGroup
 	progressReports.Go(func() {
-		for sleep(ctx, progressInterval(w.queue.cachedSettings().ackWait)) {
+		for pace.Sleep(ctx, progressInterval(w.queue.cachedSettings().ackWait)) {
 			progressReports.Go(func() { c.reportProgress(ctx) }) // a report that gets no response must not delay the next
 		}
 	})
@@ -283,7 +284,7 @@ func (c *claim) report(ctx context.Context) error {
 		if lastFailure == nil || ctx.Err() == nil { // an earlier error is more informative than the timeout
 			lastFailure = err
 		}
-		if !sleep(ctx, retry.next()) {
+		if !pace.Sleep(ctx, retry.Next()) {
 			return bus.E(bus.Unavailable, "the cluster didn't respond in time: %w", lastFailure).WithHint("unibusctl cluster status")
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/pace"
 )
 
 const (
@@ -107,7 +108,7 @@ func (f *fetcher) fetch(ctx context.Context, batch int, deliver func(*Job)) erro
 		f.recordSuccess()
 		return nil
 	case errors.Is(err, errPullInterrupted): // the connection changed, so try again soon
-		sleep(ctx, minRetryDelay)
+		pace.Sleep(ctx, minRetryDelay)
 		return q.checkPermanentFailure(ctx)
 	}
 
@@ -233,7 +234,7 @@ func (q *Queue) pull(ctx context.Context, statusChanged <-chan struct{}, jobsWan
 		return nil
 	}
 	if endReason == nil { // the request expired; don't send the next one too soon
-		sleep(ctx, minPullInterval-time.Since(began))
+		pace.Sleep(ctx, minPullInterval-time.Since(began))
 	}
 	return endReason
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/pace"
 )
 
 // A queue's leader responds to an Ack or a Term once a quorum has stored it, but to a Nak at once, even if it is cut off
@@ -41,7 +42,7 @@ func (q *Queue) waitForQuorum(ctx context.Context, sentAt, answeredAt time.Time)
 	ctx, cancel := context.WithTimeout(ctx, jetStreamTimeout)
 	defer cancel()
 
-	retry := backoff{delay: firstQuorumCheckDelay, limit: maxRetryDelay}
+	retry := pace.Backoff{Delay: firstQuorumCheckDelay, Limit: maxRetryDelay}
 	for {
 		sinceSent := time.Since(sentAt)
 		info, err := q.consumerInfo(ctx)
@@ -54,7 +55,7 @@ func (q *Queue) waitForQuorum(ctx context.Context, sentAt, answeredAt time.Time)
 			return nil
 		}
 
-		if !sleep(ctx, retry.next()) {
+		if !pace.Sleep(ctx, retry.Next()) {
 			return bus.E(bus.Unavailable, "queue %s has no quorum", q.name).WithHint("unibusctl cluster status")
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/pace"
 )
 
 const (
@@ -107,7 +108,7 @@ func (q *Queue) Consume(ctx context.Context, opts ConsumeOptions, handler func(*
 
 	// Start the grace period when ctx is canceled. The deferred call only unregisters this callback.
 	defer context.AfterFunc(ctx, func() {
-		sleep(graceCtx, opts.Grace)
+		pace.Sleep(graceCtx, opts.Grace)
 		endGrace()
 	})()
 
@@ -130,7 +131,7 @@ func (q *Queue) Consume(ctx context.Context, opts ConsumeOptions, handler func(*
 	// Stage 3: wait until every result has been sent. Give up once finalReportTimeout has passed and the grace period
 	// is over too.
 	go func() {
-		sleep(reportCtx, finalReportTimeout)
+		pace.Sleep(reportCtx, finalReportTimeout)
 		<-graceCtx.Done()
 		stopReporting()
 	}()

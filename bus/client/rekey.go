@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/pace"
 	"unibus.internal/bus/seal"
 )
 
@@ -83,7 +84,7 @@ func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (RekeyR
 					return RekeyResult{}, r.errMissingKey(current)
 				}
 				hasWaitedForKey = true
-				sleep(ctx, time.Second) // another owner is probably uploading the keys
+				pace.Sleep(ctx, time.Second) // another owner is probably uploading the keys
 				continue
 			}
 			return RekeyResult{

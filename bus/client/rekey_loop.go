@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/pace"
 )
 
 const (
@@ -27,7 +28,7 @@ const (
 func (c *Conn) rekeyLoop(ctx context.Context) {
 	_, publishErr := c.cfg.Keys.PublishEncryptionKey(ctx)
 	for {
-		wait := jitter(rekeyCheckInterval)
+		wait := pace.Jitter(rekeyCheckInterval)
 
 		// While job 1 is failing, retry soon.
 		if publishErr != nil {
@@ -49,7 +50,7 @@ func (c *Conn) rekeyLoop(ctx context.Context) {
 		}
 
 		// Wait a random time, so that a room's owners don't all create a key at once.
-		if !sleep(ctx, rand.N(rekeyCheckJitter)) {
+		if !pace.Sleep(ctx, rand.N(rekeyCheckJitter)) {
 			return
 		}
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/pace"
 )
 
 // sequencer delivers a durable room's messages to a subscription in sequence order, and fetches missing ones from the
@@ -322,7 +323,7 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, s *sequencer) {
 		case <-state.changed:
 		case <-retryTimer:
 			retryTimer = nil
-		case <-time.After(jitter(interval)): // the periodic check for missed messages
+		case <-time.After(pace.Jitter(interval)): // the periodic check for missed messages
 			fetchToEnd = true
 		case <-heldTimer:
 		}

@@ -4,13 +4,15 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"net/http"
 	"net/url"
 	"os"
 	"sync"
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/apiconn"
+	"unibus.internal/bus/internal/pace"
+	"unibus.internal/bus/internal/safefile"
 )
 
 // This file refreshes the access of a single sign-on user in the background: the OIDC provider
@@ -68,7 +70,7 @@ func (s *SSOSession) nextAttempt() time.Time {
 func (s *SSOSession) Save(file string) error {
 	data, err := json.MarshalIndent(s, "", "  ")
 	if err == nil {
-		err = replaceFile(file, append(data, '\n'))
+		err = safefile.Replace(file, append(data, '\n'))
 	}
 	if err != nil {
 		return bus.E(bus.Invalid, "%s cannot be written: %w", file, err)
@@ -96,7 +98,7 @@ func (s SSOSession) ExpiresSoon(now time.Time) bool {
 // ssoRefresher refreshes the single sign-on access of one identity. A nil ssoRefresher does nothing.
 type ssoRefresher struct {
 	file    string
-	cluster *cluster
+	cluster *apiconn.Cluster
 
 	exchangeMu sync.Mutex // held from the use of a refresh token until its replacement is saved
 
@@ -115,7 +117,7 @@ type refreshRun struct {
 
 // newSSORefresher returns a refresher for the single sign-on session stored in file. It returns nil if file is empty or
 // does not exist.
-func newSSORefresher(file string, nodes *cluster) *ssoRefresher {
+func newSSORefresher(file string, nodes *apiconn.Cluster) *ssoRefresher {
 	if file == "" {
 		return nil
 	}
@@ -159,7 +161,7 @@ func (r *ssoRefresher) refreshIfDue(ctx context.Context) {
 	}
 
 	r.mu.Lock()
-	due := !r.cluster.now().Before(r.nextCheck)
+	due := !r.cluster.Now().Before(r.nextCheck)
 	r.mu.Unlock()
 	if !due {
 		return
@@ -176,7 +178,7 @@ func (r *ssoRefresher) refreshIfDue(ctx context.Context) {
 	}
 
 	// The provider is slow. Keep waiting only if access has already expired.
-	if session, err := ReadSignIn(r.file); err == nil && !r.cluster.now().Before(session.Ends) {
+	if session, err := ReadSignIn(r.file); err == nil && !r.cluster.Now().Before(session.Ends) {
 		select {
 		case <-run.done:
 		case <-ctx.Done():
@@ -228,11 +230,11 @@ func (r *ssoRefresher) refreshLoop(ctx context.Context) {
 		r.refreshIfDue(ctx)
 
 		r.mu.Lock()
-		wait := r.nextCheck.Sub(r.cluster.now())
+		wait := r.nextCheck.Sub(r.cluster.Now())
 		r.mu.Unlock()
 
 		// Sleep until the next check is due, but not so briefly that the loop spins, and for at most the poll interval.
-		sleep(ctx, min(refreshPollInterval, max(minRefreshDelay/4, wait)))
+		pace.Sleep(ctx, min(refreshPollInterval, max(minRefreshDelay/4, wait)))
 	}
 	r.finish() // waits for a token exchange that is in progress
 }
@@ -247,14 +249,14 @@ func (r *ssoRefresher) refreshLoop(ctx context.Context) {
 // The file records two times: Done, of the last successful refresh, and Tried, of the last failed one.
 func (r *ssoRefresher) refresh(ctx context.Context, rejectedAt time.Time) (renewed bool, err error) {
 	// Without the lock, two processes could use the same refresh token, which would end both their sessions.
-	unlock, err := lockFile(r.file + ".lock")
+	unlock, err := safefile.Lock(r.file + ".lock")
 	if err != nil {
 		return false, err
 	}
 	defer unlock()
 
 	session, err := ReadSignIn(r.file)
-	now := r.cluster.now()
+	now := r.cluster.Now()
 
 	// On every return, schedule the next routine call from the session as it is by then. If there is no usable session,
 	// which includes a file that couldn't be read, poll until somebody signs in again.
@@ -262,13 +264,13 @@ func (r *ssoRefresher) refresh(ctx context.Context, rejectedAt time.Time) (renew
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.nextCheck = session.nextAttempt()
-		if session.Refresh == "" || session.User != r.cluster.identity.Key() {
+		if session.Refresh == "" || session.User != r.cluster.Identity.Key() {
 			r.nextCheck = now.Add(refreshPollInterval)
 		}
 	}()
 
 	switch {
-	case err != nil || session.Refresh == "" || session.User != r.cluster.identity.Key(): // no usable session: unreadable, no token, or another user's
+	case err != nil || session.Refresh == "" || session.User != r.cluster.Identity.Key(): // no usable session: unreadable, no token, or another user's
 		return false, err
 	case !rejectedAt.IsZero() && session.Done.After(rejectedAt): // urgent, but another process has refreshed since
 		return true, nil
@@ -286,9 +288,9 @@ func (r *ssoRefresher) refresh(ctx context.Context, rejectedAt time.Time) (renew
 	// be lost.
 	err = r.exchangeToken(context.WithoutCancel(ctx), &session)
 	if err != nil {
-		session.Tried = r.cluster.now()
+		session.Tried = r.cluster.Now()
 		session.Why = err.Error()
-		r.cluster.log.Warn("cannot refresh single sign-on access", "ends", session.Ends, "err", err)
+		r.cluster.Log.Warn("cannot refresh single sign-on access", "ends", session.Ends, "err", err)
 	}
 	return err == nil, errors.Join(err, session.Save(r.file))
 }
@@ -303,7 +305,7 @@ func (r *ssoRefresher) exchangeToken(ctx context.Context, session *SSOSession) e
 		// person, so another host with the same key may now hold it. If that host has extended the user's access beyond
 		// the saved expiry (session.Ends), count that as a success.
 		if me, meErr := api.Me(ctx); meErr == nil && me.ExpiresAt != nil && me.ExpiresAt.After(session.Ends) {
-			session.MarkRefreshed(r.cluster.now(), *me.ExpiresAt)
+			session.MarkRefreshed(r.cluster.Now(), *me.ExpiresAt)
 			return nil
 		}
 	}
@@ -328,7 +330,7 @@ func (r *ssoRefresher) exchangeToken(ctx context.Context, session *SSOSession) e
 	// Find out when access expires now.
 	me, err := api.Me(ctx)
 	if err == nil && me.ExpiresAt != nil {
-		session.MarkRefreshed(r.cluster.now(), *me.ExpiresAt)
+		session.MarkRefreshed(r.cluster.Now(), *me.ExpiresAt)
 	}
 	return err
 }
@@ -337,7 +339,7 @@ func (r *ssoRefresher) exchangeToken(ctx context.Context, session *SSOSession) e
 // one is saved before anything else can fail, even if the response is otherwise useless.
 func (r *ssoRefresher) useRefreshToken(ctx context.Context, session *SSOSession) (Tokens, error) {
 	tokens, err := session.exchange(ctx, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {session.Refresh}},
-		r.cluster.routes.proxy)
+		r.cluster.Routes.Proxy)
 
 	// Drop the old token only if the provider says that it is invalid. Any other error may be temporary.
 	if oauthErrorCode(err) == "invalid_grant" {
@@ -353,23 +355,4 @@ func (r *ssoRefresher) useRefreshToken(ctx context.Context, session *SSOSession)
 		}
 	}
 	return tokens, err
-}
-
-// sendWithRefresh sends a request, in a batch if possible. If the nodes reject the caller, it
-// refreshes the single sign-on access and retries: a rejected request has had no effect.
-func sendWithRefresh(ctx context.Context, c *Client, r request) (*response, error) {
-	send := func() (*response, error) {
-		if batcher := c.batcher.Load(); batcher != nil {
-			return batcher.send(ctx, r)
-		}
-		return c.cluster.send(ctx, r)
-	}
-
-	c.refresher.refreshIfDue(ctx)
-	began := c.cluster.now()
-	resp, err := send()
-	if err == nil && resp.status == http.StatusUnauthorized && c.refresher.refreshAfterRejection(ctx, began) {
-		return send()
-	}
-	return resp, err
 }

@@ -7,11 +7,11 @@ import (
 	"io/fs"
 	"maps"
 	"os"
-	"path/filepath"
 	"sync"
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/safefile"
 	"unibus.internal/bus/seal"
 )
 
@@ -190,7 +190,7 @@ func (ft *fileTrust) Update(f func(*Trust) error) error {
 
 	// Reading must also work where nothing can be written, so a failure to lock matters only if there is a change to
 	// save.
-	unlock, writeErr := lockFile(ft.path + ".lock")
+	unlock, writeErr := safefile.Lock(ft.path + ".lock")
 	if writeErr == nil {
 		defer unlock()
 	}
@@ -205,7 +205,7 @@ func (ft *fileTrust) Update(f func(*Trust) error) error {
 	}
 
 	if writeErr == nil {
-		writeErr = replaceFile(ft.path, data)
+		writeErr = safefile.Replace(ft.path, data)
 	}
 	if writeErr != nil {
 		if e := new(fs.PathError); errors.As(writeErr, &e) { // the PathError would repeat the path
@@ -237,33 +237,4 @@ func (ft *fileTrust) read() ([]byte, error) {
 		return nil, bus.E(bus.Internal, "cannot read the trust store: %w", err)
 	}
 	return b, nil
-}
-
-// replaceFile atomically replaces the file at path with one that contains data and has mode 0600. A file that is a
-// mount point is overwritten in place instead.
-func replaceFile(path string, data []byte) error {
-	if isMount, err := bus.OverwriteMount(path, data); isMount {
-		return err
-	}
-	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // when running as root, the rename could even replace /dev/null
-		return errors.New("the path is not a regular file, so it won't be overwritten")
-	}
-
-	// Write a temporary file in the same directory, and rename it.
-	tmp, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
-	if err != nil {
-		return err
-	}
-	_, err = tmp.Write(data)
-	if err == nil {
-		err = tmp.Sync()
-	}
-	err = errors.Join(err, tmp.Close())
-	if err == nil {
-		err = os.Rename(tmp.Name(), path)
-	}
-	if err != nil {
-		_ = os.Remove(tmp.Name())
-	}
-	return err
 }

@@ -1,4 +1,4 @@
-package client
+package apiconn
 
 import (
 	"context"
@@ -24,19 +24,17 @@ const (
 	batchRetryInterval = time.Minute
 )
 
-// EnableBatching makes the Client combine concurrent calls into one HTTP request, which costs the cluster much less.
-// Each call returns when its whole batch is complete. It is meant for admins who make many changes at once. Other users'
-// calls are sent one at a time.
-func (c *Client) EnableBatching() {
-	c.batcher.CompareAndSwap(nil, &batcher{
-		cluster: c.cluster, unbatchedLock: make(chan struct{}, 1),
+// NewBatcher returns a batcher that sends its batches through c.
+func NewBatcher(c *Cluster) *Batcher {
+	return &Batcher{
+		cluster: c, unbatchedLock: make(chan struct{}, 1),
 		inFlight: make(chan struct{}, maxBatchesInFlight), pending: map[bool]*batch{},
-	})
+	}
 }
 
-// batcher collects concurrent API requests into batches.
-type batcher struct {
-	cluster       *cluster
+// Batcher collects concurrent API requests into batches.
+type Batcher struct {
+	cluster       *Cluster
 	unbatchedLock chan struct{} // serializes requests that cannot be batched
 	inFlight      chan struct{} // semaphore that limits the batches in flight
 
@@ -47,29 +45,29 @@ type batcher struct {
 
 // batch is a group of API requests that are sent as one HTTP request.
 type batch struct {
-	batcher              *batcher
+	batcher              *Batcher
 	idempotent           bool
-	first                request // sent as it is if no other request joins the batch
+	first                Request // sent as it is if no other request joins the batch
 	requests             []bus.BatchRequest
 	size                 int
 	full                 chan struct{}
 	done                 chan struct{}
-	responses            []*response // valid once done is closed; nil if the node rejected the batch
+	responses            []*Response // valid once done is closed; nil if the node rejected the batch
 	hasSeparateResponses bool        // the node returned a separate response for each request
 	err                  error
 }
 
 // canBatch reports whether r can be part of a batch: it must be small and have no headers or timeout of its own, and
 // batching must not be disabled.
-func (b *batcher) canBatch(r request) bool {
+func (b *Batcher) canBatch(r Request) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return len(r.header) == 0 && r.timeout == 0 && len(r.body) < maxBatchBytes/2 &&
-		!b.cluster.now().Before(b.disabledUntil)
+	return len(r.Header) == 0 && r.Timeout == 0 && len(r.Body) < maxBatchBytes/2 &&
+		!b.cluster.Now().Before(b.disabledUntil)
 }
 
-// send sends r as part of a batch if possible, and otherwise alone. It returns the response to r.
-func (b *batcher) send(ctx context.Context, r request) (*response, error) {
+// Send sends r as part of a batch if possible, and otherwise alone. It returns the response to r.
+func (b *Batcher) Send(ctx context.Context, r Request) (*Response, error) {
 	if b.canBatch(r) {
 		batch, i := b.addToBatch(ctx, r)
 		select {
@@ -84,7 +82,7 @@ func (b *batcher) send(ctx context.Context, r request) (*response, error) {
 			return nil, batch.err
 		case batch.responses == nil: // the node rejected the batch, so send r alone below
 		case batch.hasSeparateResponses && batch.responses[i].canRetry(r): // another node may be able to serve it
-			return b.cluster.send(ctx, r)
+			return b.cluster.Send(ctx, r)
 		default:
 			return batch.responses[i], nil
 		}
@@ -97,40 +95,40 @@ func (b *batcher) send(ctx context.Context, r request) (*response, error) {
 	case <-ctx.Done():
 		return nil, b.cluster.canceledError(ctx, r, 0 /* node */, false /* maybeApplied */)
 	}
-	return b.cluster.send(ctx, r)
+	return b.cluster.Send(ctx, r)
 }
 
 // canRetry reports whether the node was temporarily unavailable and the request is safe to retry.
-func (r *response) canRetry(req request) bool {
-	isUnavailable := r.status == http.StatusTooManyRequests || r.status >= http.StatusBadGateway
-	isSafe := req.idempotent || r.hadNoEffect()
+func (r *Response) canRetry(req Request) bool {
+	isUnavailable := r.Status == http.StatusTooManyRequests || r.Status >= http.StatusBadGateway
+	isSafe := req.Idempotent || r.hadNoEffect()
 	return isUnavailable && isSafe
 }
 
 // addToBatch adds r to the batch that is being collected, and returns that batch and r's index in it. The first request
 // of a batch starts the goroutine that sends it.
-func (b *batcher) addToBatch(ctx context.Context, r request) (current *batch, index int) {
+func (b *Batcher) addToBatch(ctx context.Context, r Request) (current *batch, index int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
 	// Idempotent requests are batched separately, because their batch can be retried as a whole.
-	current = b.pending[r.idempotent]
+	current = b.pending[r.Idempotent]
 	if current == nil {
-		current = &batch{batcher: b, idempotent: r.idempotent, first: r, full: make(chan struct{}), done: make(chan struct{})}
-		b.pending[r.idempotent] = current
+		current = &batch{batcher: b, idempotent: r.Idempotent, first: r, full: make(chan struct{}), done: make(chan struct{})}
+		b.pending[r.Idempotent] = current
 		go current.sendWhenReady(ctx)
 	}
 
 	current.requests = append(current.requests, bus.BatchRequest{
-		Method: r.method, Path: r.path,
-		Body: append([]byte{}, r.body...),
+		Method: r.Method, Path: r.Path,
+		Body: append([]byte{}, r.Body...),
 	})
-	current.size += len(r.path) + len(r.body)
+	current.size += len(r.Path) + len(r.Body)
 
 	// Close the batch at half the size limit. Each body is smaller than the other half, so the bodies stay within the
 	// limit.
 	if len(current.requests) == bus.MaxBatch || current.size >= maxBatchBytes/2 {
-		b.pending[r.idempotent] = nil
+		b.pending[r.Idempotent] = nil
 		close(current.full)
 	}
 	return current, len(current.requests) - 1
@@ -166,11 +164,11 @@ func (b *batch) sendWhenReady(ctx context.Context) {
 
 // send sends the batch and returns one response per request. It returns nil and no error if the user may not send
 // batches, in which case batching is disabled for a while and the requests must be sent separately.
-func (b *batch) send(ctx context.Context) ([]*response, error) {
+func (b *batch) send(ctx context.Context) ([]*Response, error) {
 	apiCluster := b.batcher.cluster
 	if len(b.requests) == 1 {
-		resp, err := apiCluster.send(ctx, b.first)
-		return []*response{resp}, err
+		resp, err := apiCluster.Send(ctx, b.first)
+		return []*Response{resp}, err
 	}
 
 	body, err := json.Marshal(apibody.Batch{Requests: b.requests})
@@ -179,25 +177,25 @@ func (b *batch) send(ctx context.Context) ([]*response, error) {
 	}
 
 	// anyProcess keeps the request's signature from being bound to one service process.
-	resp, err := apiCluster.send(ctx, request{
-		method: http.MethodPost, apiPath: pathOf("/v1/batch"), body: body,
-		idempotent: b.idempotent, anyProcess: true, wantsJSON: true,
+	resp, err := apiCluster.Send(ctx, Request{
+		Method: http.MethodPost, Path: "/v1/batch", Body: body,
+		Idempotent: b.idempotent, anyProcess: true, WantsJSON: true,
 	})
 	if err != nil {
 		return nil, err
 	}
 
 	switch {
-	case resp.status == http.StatusForbidden: // the user isn't an admin
+	case resp.Status == http.StatusForbidden: // the user isn't an admin
 		b.batcher.mu.Lock()
-		b.batcher.disabledUntil = apiCluster.now().Add(batchRetryInterval)
+		b.batcher.disabledUntil = apiCluster.Now().Add(batchRetryInterval)
 		b.batcher.mu.Unlock()
 		return nil, nil
-	case resp.status != http.StatusOK: // the batch failed as a whole
-		return slices.Repeat([]*response{resp}, len(b.requests)), nil
+	case resp.Status != http.StatusOK: // the batch failed as a whole
+		return slices.Repeat([]*Response{resp}, len(b.requests)), nil
 	}
 
-	decoded, err := decodeResponse[bus.BatchResponses](resp, "a batch")
+	decoded, err := Decode[bus.BatchResponses](resp, "a batch")
 	if err == nil && len(decoded.Answers) != len(b.requests) {
 		err = bus.E(bus.Internal, "unexpected response to a batch: %d responses to %d requests",
 			len(decoded.Answers), len(b.requests))
@@ -207,15 +205,15 @@ func (b *batch) send(ctx context.Context) ([]*response, error) {
 	}
 
 	// Make each answer look like the HTTP response to a separate request.
-	responses := make([]*response, len(decoded.Answers))
+	responses := make([]*Response, len(decoded.Answers))
 	b.hasSeparateResponses = true // lets each caller retry its own request: see batcher.send
 	for i, answer := range decoded.Answers {
 		header := http.Header{"Content-Type": {"application/json"}, bus.EffectHeader: {answer.Effect}}
 		if answer.Status >= http.StatusBadRequest {
 			header.Set("Content-Type", "application/problem+json")
 		}
-		responses[i] = &response{
-			status: answer.Status, header: header, body: answer.Body, date: resp.date, signedAt: resp.signedAt,
+		responses[i] = &Response{
+			Status: answer.Status, Header: header, Body: answer.Body, date: resp.date, signedAt: resp.signedAt,
 			node: resp.node, maybeApplied: resp.maybeApplied,
 		}
 	}

@@ -1,20 +1,19 @@
-package client
+package apiconn
 
 import (
 	"context"
 	"errors"
-	"net"
-	"sync"
 	"sync/atomic"
 	"time"
+
+	"unibus.internal/bus/internal/netroute"
+	"unibus.internal/bus/internal/pace"
 )
 
-// This file keeps new connections and API reads from waiting for a frozen node. Such a node's kernel accepts TCP
+// This file keeps API reads from waiting for a frozen node. Such a node's kernel accepts TCP
 // connections, so only the lack of any answer gives it away.
 
 const (
-	// greetingTimeout is how long a new Conn waits for the first bytes from the first server that it tries.
-	greetingTimeout = 500 * time.Millisecond
 	// slowReadThreshold is how long an API read may take before the client checks whether the node is frozen, that is,
 	// accepts connections but never responds.
 	slowReadThreshold = 300 * time.Millisecond
@@ -25,31 +24,13 @@ const (
 
 var errFrozen = errors.New("it does not respond")
 
-// greetingTimeoutConn is a connection that closes itself unless the server's first bytes arrive before its timer fires.
-type greetingTimeoutConn struct {
-	net.Conn
-	timer *time.Timer
-	once  sync.Once
-}
-
-// expectGreeting returns a connection that closes itself unless c receives data within timeout.
-func expectGreeting(c net.Conn, timeout time.Duration) net.Conn {
-	return &greetingTimeoutConn{Conn: c, timer: time.AfterFunc(timeout, func() { _ = c.Close() })}
-}
-
-func (c *greetingTimeoutConn) Read(b []byte) (int, error) {
-	n, err := c.Conn.Read(b)
-	c.once.Do(func() { c.timer.Stop() })
-	return n, err
-}
-
 // cancelIfFrozen watches an API read at node i in the background. If the node appears frozen, it sets frozen to true
 // and calls cancel. A node appears frozen if the read is slow and the node cannot complete a TLS handshake while the
 // next node can. A slow query or a slow link therefore cancels nothing. ctx must be canceled when the read finishes.
-func (c *cluster) cancelIfFrozen(ctx context.Context, i int, cancel func()) (frozen *atomic.Bool) {
+func (c *Cluster) cancelIfFrozen(ctx context.Context, i int, cancel func()) (frozen *atomic.Bool) {
 	frozen = new(atomic.Bool)
 	go func() {
-		if !sleep(ctx, slowReadThreshold) {
+		if !pace.Sleep(ctx, slowReadThreshold) {
 			return
 		}
 
@@ -63,9 +44,9 @@ func (c *cluster) cancelIfFrozen(ctx context.Context, i int, cancel func()) (fro
 		}()
 
 		// Node i gets a head start, and a little more time after the other node has finished.
-		if sleep(raceCtx, handshakeLead) &&
-			c.canHandshake(raceCtx, (i+1)%len(c.urls())) &&
-			sleep(raceCtx, handshakeLead/2) {
+		if pace.Sleep(raceCtx, handshakeLead) &&
+			c.canHandshake(raceCtx, (i+1)%len(c.URLs())) &&
+			pace.Sleep(raceCtx, handshakeLead/2) {
 			frozen.Store(true)
 			cancel()
 		}
@@ -74,8 +55,8 @@ func (c *cluster) cancelIfFrozen(ctx context.Context, i int, cancel func()) (fro
 }
 
 // canHandshake reports whether node i completes a TLS handshake.
-func (c *cluster) canHandshake(ctx context.Context, i int) bool {
-	conn, err := c.dialTLS(ctx, hostPort(c.urls()[i]))
+func (c *Cluster) canHandshake(ctx context.Context, i int) bool {
+	conn, err := c.dialTLS(ctx, netroute.HostPort(c.URLs()[i]))
 	if err == nil {
 		_ = conn.Close()
 	}

@@ -1,15 +1,15 @@
 //go:build unix
 
-package client
+package safefile
 
 import (
 	"os"
 	"syscall"
 )
 
-// lockFile takes an exclusive lock on the file at path, and blocks until it gets the lock. The file is created if
+// Lock takes an exclusive lock on the file at path, and blocks until it gets the lock. The file is created if
 // needed and never removed. The system releases the lock when the process ends, even after a crash.
-func lockFile(path string) (unlock func(), err error) {
+func Lock(path string) (unlock func(), err error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, err
@@ -21,8 +21,8 @@ func lockFile(path string) (unlock func(), err error) {
 	return func() { _ = f.Close() }, nil
 }
 
-// isOwnFile reports whether a file belongs to the user of this process.
-func isOwnFile(info os.FileInfo) bool {
+// IsOwn reports whether a file belongs to the user of this process.
+func IsOwn(info os.FileInfo) bool {
 	stat, ok := info.Sys().(*syscall.Stat_t)
 	return ok && int(stat.Uid) == os.Geteuid()
 }

@@ -1,4 +1,4 @@
-package client
+package netroute
 
 import (
 	"bufio"
@@ -16,40 +16,34 @@ import (
 )
 
 const (
-	// headStart is how long the preferred way of connecting is tried alone, before an alternative such as a proxy or
+	// HeadStart is how long the preferred way of connecting is tried alone, before an alternative such as a proxy or
 	// WebSocket is tried in parallel.
-	headStart = 300 * time.Millisecond
+	HeadStart = 300 * time.Millisecond
 	// maxProxyResponseSize limits the response to CONNECT.
 	maxProxyResponseSize = 16 << 10
 )
 
-// DialTLS opens a TLS connection to host:port as a Client does. It connects directly. If that fails or takes long, it
-// also tries the proxy that HTTPS_PROXY specifies, unless NO_PROXY excludes the host. It gives up after 4 s.
-func DialTLS(ctx context.Context, address string, config *tls.Config) (*tls.Conn, error) {
-	return newRoutes(nil /* default proxy */, "" /* not saved */).dialTLS(ctx, address, config)
+// ProxyFor returns the proxy for host:port, or nil.
+func (r *Routes) ProxyFor(address string) (*url.URL, error) {
+	return r.Proxy(&http.Request{URL: &url.URL{Scheme: "https", Host: address}})
 }
 
-// proxyFor returns the proxy for host:port, or nil.
-func (r *routes) proxyFor(address string) (*url.URL, error) {
-	return r.proxy(&http.Request{URL: &url.URL{Scheme: "https", Host: address}})
-}
-
-// dialTLS opens a TLS connection to address. If a proxy is configured, it races a direct connection against one through
+// DialTLS opens a TLS connection to address. If a proxy is configured, it races a direct connection against one through
 // the proxy, and gives a head start to the route that worked last time. A route counts as working only after the TLS
 // handshake succeeds, because some firewalls accept every TCP connection.
-func (r *routes) dialTLS(ctx context.Context, address string, config *tls.Config) (*tls.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.stepTimeout(dialTimeout+tlsTimeout))
+func (r *Routes) DialTLS(ctx context.Context, address string, config *tls.Config) (*tls.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, r.StepTimeout(DialTimeout+TLSTimeout))
 	defer cancel()
 
 	dialDirect := func(ctx context.Context) (*tls.Conn, error) {
-		conn, err := (&net.Dialer{Timeout: r.stepTimeout(dialTimeout)}).DialContext(ctx, "tcp", address)
+		conn, err := (&net.Dialer{Timeout: r.StepTimeout(DialTimeout)}).DialContext(ctx, "tcp", address)
 		if err != nil {
 			return nil, err
 		}
 		return startTLS(ctx, conn, address, config)
 	}
 
-	proxy, proxyErr := r.proxyFor(address)
+	proxy, proxyErr := r.ProxyFor(address)
 	if proxy == nil && proxyErr == nil {
 		return dialDirect(ctx)
 	}
@@ -72,7 +66,7 @@ func (r *routes) dialTLS(ctx context.Context, address string, config *tls.Config
 		proxyIndex = 0
 	}
 
-	conn, winner, errs := dialFirst(ctx, headStart, dials)
+	conn, winner, errs := DialFirst(ctx, HeadStart, dials)
 	if errs != nil {
 		return nil, fmt.Errorf("%w; %w", errs[1-proxyIndex], errs[proxyIndex]) // the direct error comes first
 	}
@@ -82,7 +76,7 @@ func (r *routes) dialTLS(ctx context.Context, address string, config *tls.Config
 
 // startTLS performs a client TLS handshake on conn. It closes conn if the handshake fails.
 func startTLS(ctx context.Context, conn net.Conn, address string, config *tls.Config) (*tls.Conn, error) {
-	config, _ = loadTLSConfig(config, "" /* no CA file */) // makes a copy, which can be modified
+	config, _ = LoadTLSConfig(config, "" /* no CA file */) // makes a copy, which can be modified
 	host, _, _ := net.SplitHostPort(address)
 	config.ServerName = cmp.Or(config.ServerName, host)
 
@@ -102,7 +96,7 @@ func dialTunnel(ctx context.Context, proxy *url.URL, address string) (conn net.C
 	}
 
 	proxyAddress := net.JoinHostPort(proxy.Hostname(), cmp.Or(proxy.Port(), defaultPort))
-	if conn, err = (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", proxyAddress); err != nil {
+	if conn, err = (&net.Dialer{Timeout: DialTimeout}).DialContext(ctx, "tcp", proxyAddress); err != nil {
 		return nil, err
 	}
 	if proxy.Scheme == "https" {
@@ -138,16 +132,16 @@ func requestTunnel(conn net.Conn, user *url.Userinfo, address string) error {
 		return err
 	case resp.StatusCode == http.StatusProxyAuthRequired, resp.StatusCode == http.StatusUnauthorized:
 		return errors.New("it needs a valid user and password: HTTPS_PROXY=http://USER:PASSWORD@HOST:PORT")
-	case !isSuccess(resp.StatusCode):
+	case resp.StatusCode < http.StatusOK, resp.StatusCode >= http.StatusMultipleChoices:
 		return fmt.Errorf("it refuses the connection with status %d", resp.StatusCode)
 	}
 	return nil
 }
 
-// dialFirst races the dials and returns the first connection that succeeds, with its index. It starts them in order,
+// DialFirst races the dials and returns the first connection that succeeds, with its index. It starts them in order,
 // each after delay or as soon as an earlier one fails. It closes any other connections. If all dials fail, errs has
 // their errors, in order. Otherwise errs is nil.
-func dialFirst[C io.Closer](
+func DialFirst[C io.Closer](
 	ctx context.Context, delay time.Duration, dials []func(context.Context) (C, error),
 ) (conn C, index int, errs []error) {
 	type result struct {

@@ -1,4 +1,4 @@
-package client
+package apiconn
 
 import (
 	"context"
@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/pace"
 	"unibus.internal/bus/sig"
 )
 
@@ -14,7 +15,7 @@ import (
 type transfer interface {
 	// attempt tries the transfer once, with the node f.node. On success, the response may be nil. A *bus.Error is
 	// permanent; other errors can be retried.
-	attempt(ctx context.Context, f *failover) (*response, error)
+	attempt(ctx context.Context, f *failover) (*Response, error)
 	logInterrupted(node string, why error) // logs an attempt that got no response
 	canceledError(why error) error         // the caller's context was canceled
 	noNodeError(why error) error           // no node has answered
@@ -40,13 +41,13 @@ func (f *failover) isExhausted(nodes int) bool {
 	if f.hasProgressed {
 		return time.Since(f.lastProgress) > transferRetryTimeout
 	}
-	return f.attempts >= max(nodes, minAttempts)
+	return f.attempts >= max(nodes, MinAttempts)
 }
 
 // runTransfer tries a file upload or download on one node after another, until a node gives a final response or it is
 // time to give up. It returns that response, or else the last node's response or error. Both results are nil after a
 // successful download.
-func runTransfer(ctx context.Context, c *cluster, t transfer) (*response, error) {
+func runTransfer(ctx context.Context, c *Cluster, t transfer) (*Response, error) {
 	f := &failover{node: int(c.preferredNode.Load()), lastProgress: time.Now()}
 	for clockCorrected := false; ; {
 		resp, err := t.attempt(ctx, f)
@@ -56,8 +57,8 @@ func runTransfer(ctx context.Context, c *cluster, t transfer) (*response, error)
 		case ctx.Err() != nil:
 			return nil, t.canceledError(context.Cause(ctx))
 		case err != nil:
-			t.logInterrupted(c.urls()[f.node], err)
-		case resp != nil && resp.status == http.StatusUnauthorized && !clockCorrected && c.correctClock(f.node, resp):
+			t.logInterrupted(c.URLs()[f.node], err)
+		case resp != nil && resp.Status == http.StatusUnauthorized && !clockCorrected && c.CorrectClock(f.node, resp):
 			clockCorrected = true
 			continue // try the same node again, with the time of its clock
 		case resp == nil: // a download is complete
@@ -67,11 +68,11 @@ func runTransfer(ctx context.Context, c *cluster, t transfer) (*response, error)
 		}
 
 		// This node has failed or is unavailable. Try the next one.
-		f.node = (f.node + 1) % len(c.urls())
+		f.node = (f.node + 1) % len(c.URLs())
 		f.attempts++
-		if f.isExhausted(len(c.urls())) || !sleep(ctx, transferRetryDelay) {
+		if f.isExhausted(len(c.URLs())) || !pace.Sleep(ctx, transferRetryDelay) {
 			if err != nil {
-				err = t.noNodeError(unwrapURLError(err))
+				err = t.noNodeError(UnwrapURLError(err))
 			}
 			return resp, err
 		}
@@ -80,9 +81,24 @@ func runTransfer(ctx context.Context, c *cluster, t transfer) (*response, error)
 
 // sendTransfer signs and sends one request of a file upload or download. It uses a new connection, because net/http
 // would silently resend the request if a reused connection broke.
-func (c *cluster) sendTransfer(node int, req *http.Request, bodyDigest sig.Digest) (*http.Response, error) {
-	if err := c.sign(req, node, bodyDigest, "" /* any process */); err != nil {
+func (c *Cluster) sendTransfer(node int, req *http.Request, bodyDigest sig.Digest) (*http.Response, error) {
+	if err := c.Sign(req, node, bodyDigest, "" /* any process */); err != nil {
 		return nil, err
 	}
 	return c.transferClient.Do(req)
 }
+
+// stallTimeout is how long a transfer may make no progress before the client aborts it and tries
+// another node. A service tries to store one chunk for up to 20 s.
+const stallTimeout = 30 * time.Second
+
+// commitTimeout is how long the client waits for the response after it has sent the whole file.
+const commitTimeout = 45 * time.Second
+
+// transferRetryTimeout is how long the client tries to continue an interrupted transfer. It is
+// longer than two elections.
+const transferRetryTimeout = 40 * time.Second
+
+const transferRetryDelay = 300 * time.Millisecond
+
+const TransferBufferSize = 64 << 10

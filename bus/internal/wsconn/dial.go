@@ -1,4 +1,4 @@
-package client
+package wsconn
 
 import (
 	"context"
@@ -15,29 +15,31 @@ import (
 	"github.com/coder/websocket"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/apiconn"
+	"unibus.internal/bus/internal/netroute"
 )
 
 const (
 	// webSocketTimeout limits the search for a node that accepts a WebSocket.
-	webSocketTimeout = dialTimeout + tlsTimeout
+	webSocketTimeout = netroute.DialTimeout + netroute.TLSTimeout
 	// webSocketDialStagger is how long a WebSocket dial to one node may take before the next node is tried in parallel.
 	webSocketDialStagger = 500 * time.Millisecond
 )
 
-// dialAnyWebSocket opens a WebSocket that carries the NATS protocol. It tries the API addresses, each a host:port, starting
+// Dial opens a WebSocket that carries the NATS protocol. It tries the API addresses, each a host:port, starting
 // at index first. A single address is tried several times, because a load balancer may choose another node each time.
-func (r *routes) dialAnyWebSocket(ctx context.Context, addresses []string, first int, config *tls.Config) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.stepTimeout(webSocketTimeout))
+func Dial(ctx context.Context, r *netroute.Routes, addresses []string, first int, config *tls.Config) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, r.StepTimeout(webSocketTimeout))
 	defer cancel()
 
-	dials := make([]func(context.Context) (net.Conn, error), max(len(addresses), minAttempts))
+	dials := make([]func(context.Context) (net.Conn, error), max(len(addresses), apiconn.MinAttempts))
 	for i := range dials {
 		dials[i] = func(ctx context.Context) (net.Conn, error) {
-			return r.dialWebSocket(ctx, addresses[(first+i)%len(addresses)], config)
+			return dialWebSocket(ctx, r, addresses[(first+i)%len(addresses)], config)
 		}
 	}
 
-	conn, _, errs := dialFirst(ctx, webSocketDialStagger, dials)
+	conn, _, errs := netroute.DialFirst(ctx, webSocketDialStagger, dials)
 	if errs == nil {
 		return conn, nil
 	}
@@ -57,10 +59,10 @@ func (r *routes) dialAnyWebSocket(ctx context.Context, addresses []string, first
 }
 
 // dialWebSocket opens a WebSocket to the NATS endpoint at one API address, given as host:port.
-func (r *routes) dialWebSocket(ctx context.Context, address string, config *tls.Config) (net.Conn, error) {
+func dialWebSocket(ctx context.Context, r *netroute.Routes, address string, config *tls.Config) (net.Conn, error) {
 	config = config.Clone()
 	config.NextProtos = []string{"http/1.1"} // HTTP/2 has no Upgrade
-	tlsConn, err := r.dialTLS(ctx, address, config)
+	tlsConn, err := r.DialTLS(ctx, address, config)
 	if err != nil {
 		return nil, err
 	}
@@ -71,7 +73,7 @@ func (r *routes) dialWebSocket(ctx context.Context, address string, config *tls.
 	}
 	target := "wss://" + strings.TrimSuffix(address, ":443") + bus.WebSocketPath
 	ws, resp, err := websocket.Dial(ctx, target, &websocket.DialOptions{ //nolint:bodyclose // the library closes it
-		HTTPClient: &http.Client{Transport: transport, CheckRedirect: refuseRedirect},
+		HTTPClient: &http.Client{Transport: transport, CheckRedirect: apiconn.RefuseRedirect},
 	})
 	if err != nil {
 		_ = tlsConn.NetConn().Close()
@@ -88,24 +90,24 @@ func explainFailedUpgrade(resp *http.Response, err error) error {
 	case errors.Is(err, context.DeadlineExceeded):
 		return errors.New("no answer in time")
 	case resp == nil || resp.StatusCode < http.StatusMultipleChoices: // there is no error response to explain it
-		return unwrapURLError(err)
+		return apiconn.UnwrapURLError(err)
 	}
 
 	// Use the message in the error response. The WebSocket library has kept the beginning of its body.
 	body, _ := io.ReadAll(resp.Body)
 
-	// For an error status, ErrorOf always returns a *bus.Error. So errors.As can't fail, and serves only to fill in
+	// For an error status, apiconn.ErrorOf always returns a *bus.Error. So errors.As can't fail, and serves only to fill in
 	// apiErr for both returns.
 	apiErr := new(bus.Error)
 
 	// Add the error's hint if it has one, except for a node that is just temporarily unavailable.
-	if errors.As(ErrorOf(resp.StatusCode, resp.Header, body), &apiErr) && apiErr.Hint != "" && apiErr.Code != bus.Unavailable {
+	if errors.As(apiconn.ErrorOf(resp.StatusCode, resp.Header, body), &apiErr) && apiErr.Hint != "" && apiErr.Code != bus.Unavailable {
 		return fmt.Errorf("%s (%s)", apiErr.Msg, apiErr.Hint)
 	}
 	return errors.New(apiErr.Msg)
 }
 
-// recordWriter is a TLS connection that applies writeTimeout to each TLS record, and closes itself if a write fails.
+// recordWriter is a TLS connection that applies netroute.WriteTimeout to each TLS record, and closes itself if a write fails.
 // This detects a vanished server without limiting the time for a large message; see writeTimeoutConn.
 type recordWriter struct{ *tls.Conn }
 
@@ -113,7 +115,7 @@ type recordWriter struct{ *tls.Conn }
 func (w recordWriter) Write(b []byte) (written int, err error) {
 	const maxRecordSize = 16 << 10
 	for record := range slices.Chunk(b, maxRecordSize) {
-		_ = w.SetWriteDeadline(time.Now().Add(writeTimeout)) // fails only if the connection is closed
+		_ = w.SetWriteDeadline(time.Now().Add(netroute.WriteTimeout)) // fails only if the connection is closed
 		n, err := w.Conn.Write(record)
 		written += n
 		if err != nil {

@@ -1,4 +1,4 @@
-package client
+package apiconn
 
 import (
 	"context"
@@ -12,33 +12,37 @@ import (
 	"unibus.internal/bus/sig"
 )
 
-// upload is the transfer of one file to a node.
-type upload struct {
-	cluster *cluster
-	path    string
-	content io.ReadSeeker
-	size    int64
-	digest  sig.Digest
-	options BlobOptions
-	maxSent int64 // the most bytes that an attempt has sent
+// Upload is the transfer of one file to a node.
+type Upload struct {
+	Cluster  *Cluster
+	Path     string
+	Content  io.ReadSeeker
+	Size     int64
+	Digest   sig.Digest
+	Replace  bool                    // overwrite a file with the same name
+	Progress func(done, total int64) // may be nil
+	maxSent  int64                   // the most bytes that an attempt has sent
 }
 
-func (u *upload) logInterrupted(node string, why error) {
-	u.cluster.log.Debug("an upload was cut off", "node", node, "err", why)
+// Run uploads the file, failing over between nodes, and returns the final response.
+func (u *Upload) Run(ctx context.Context) (*Response, error) { return runTransfer(ctx, u.Cluster, u) }
+
+func (u *Upload) logInterrupted(node string, why error) {
+	u.Cluster.Log.Debug("an upload was cut off", "node", node, "err", why)
 }
 
-func (u *upload) canceledError(why error) error {
+func (u *Upload) canceledError(why error) error {
 	return bus.E(bus.Unavailable, "the upload was canceled, but the file may have been stored: %w", why)
 }
 
-func (u *upload) noNodeError(why error) error {
+func (u *Upload) noNodeError(why error) error {
 	return bus.E(bus.Unavailable, "cannot upload the file to any node: %w", why).WithHint("unibusctl cluster status")
 }
 
 // attempt sends the whole file to the node that f has selected, and returns the node's response. It gives up if the
 // upload stalls.
-func (u *upload) attempt(ctx context.Context, f *failover) (*response, error) {
-	if _, err := u.content.Seek(0, io.SeekStart); err != nil {
+func (u *Upload) attempt(ctx context.Context, f *failover) (*Response, error) {
+	if _, err := u.Content.Seek(0, io.SeekStart); err != nil {
 		return nil, bus.E(bus.Invalid, "cannot seek to the start of the file: %w", err)
 	}
 
@@ -49,12 +53,12 @@ func (u *upload) attempt(ctx context.Context, f *failover) (*response, error) {
 	body := &uploadBody{upload: u, failover: f, watchdog: watchdog}
 	defer func() { _ = body.detach() }()
 
-	req, err := http.NewRequestWithContext(ctx, http.MethodPut, u.cluster.urls()[f.node]+u.path, body)
+	req, err := http.NewRequestWithContext(ctx, http.MethodPut, u.Cluster.URLs()[f.node]+u.Path, body)
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "cannot make a request for %.200q: %w", u.path, err)
+		return nil, bus.E(bus.Invalid, "cannot make a request for %.200q: %w", u.Path, err)
 	}
-	req.ContentLength = u.size
-	if u.size == 0 {
+	req.ContentLength = u.Size
+	if u.Size == 0 {
 		req.Body = http.NoBody
 	} else {
 		// Let a node that rejects the file, or already has it, answer before the content is sent.
@@ -62,11 +66,11 @@ func (u *upload) attempt(ctx context.Context, f *failover) (*response, error) {
 	}
 	req.Header.Set("Content-Type", "application/octet-stream")
 	req.Header.Set("Accept", "application/json, application/problem+json")
-	if !u.options.Replace {
+	if !u.Replace {
 		req.Header.Set("If-None-Match", "*") // fail if the file exists
 	}
 
-	httpResp, err := u.cluster.sendTransfer(f.node, req, u.digest)
+	httpResp, err := u.Cluster.sendTransfer(f.node, req, u.Digest)
 	if err != nil {
 		if readErr := body.detach(); readErr != nil {
 			return nil, bus.E(bus.Invalid, "the file cannot be read: %w", readErr)
@@ -75,7 +79,7 @@ func (u *upload) attempt(ctx context.Context, f *failover) (*response, error) {
 	}
 	defer func() { _ = httpResp.Body.Close() }()
 
-	resp, err := readResponse(httpResp, maxResponseSize)
+	resp, err := ReadResponse(httpResp, maxResponseSize)
 	if err == nil {
 		err = resp.checkIntact()
 	}
@@ -89,7 +93,7 @@ func (u *upload) attempt(ctx context.Context, f *failover) (*response, error) {
 // run after the request has ended.
 type uploadBody struct {
 	mu       sync.Mutex
-	upload   *upload // nil after detach
+	upload   *Upload // nil after detach
 	failover *failover
 	watchdog *time.Timer // cancels a stalled attempt
 	sent     int64
@@ -114,14 +118,14 @@ func (b *uploadBody) Read(p []byte) (int, error) {
 		return 0, io.ErrClosedPipe
 	}
 
-	n, err := b.upload.content.Read(p)
+	n, err := b.upload.Content.Read(p)
 	b.sent += int64(n)
 	if err != nil && !errors.Is(err, io.EOF) {
 		b.readErr = err
 	}
 
 	// After the last byte, the node needs longer to respond, because it has to commit the file.
-	if b.sent >= b.upload.size {
+	if b.sent >= b.upload.Size {
 		b.watchdog.Reset(commitTimeout)
 	} else {
 		b.watchdog.Reset(stallTimeout)
@@ -132,8 +136,8 @@ func (b *uploadBody) Read(p []byte) (int, error) {
 			b.upload.maxSent = b.sent
 			b.failover.recordProgress()
 		}
-		if b.upload.options.Progress != nil {
-			b.upload.options.Progress(b.sent, b.upload.size)
+		if b.upload.Progress != nil {
+			b.upload.Progress(b.sent, b.upload.Size)
 		}
 	}
 	return n, err

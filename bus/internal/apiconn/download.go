@@ -1,7 +1,8 @@
-package client
+package apiconn
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"hash"
@@ -14,23 +15,24 @@ import (
 	"unibus.internal/bus/sig"
 )
 
-// download is the transfer of one file from a node.
-type download struct {
-	cluster *cluster
-	path    string
-	w       io.Writer
-	sum     hash.Hash
-	options BlobOptions
+// Download is the transfer of one file from a node.
+type Download struct {
+	Cluster  *Cluster
+	Path     string
+	Writer   io.Writer
+	Progress func(done, total int64) // may be nil
 
-	etag     string // ETag of the file; empty until the first response
+	sum      hash.Hash // of the data received so far
+	Etag     string    // ETag of the file; empty until the first response
 	digest   sig.Digest
-	size     int64
+	Size     int64
 	received int64
 }
 
-// run downloads the whole file to d.w, failing over between nodes, and verifies its digest.
-func (d *download) run(ctx context.Context) error {
-	errorResponse, err := runTransfer(ctx, d.cluster, d)
+// Run downloads the whole file to d.w, failing over between nodes, and verifies its digest.
+func (d *Download) Run(ctx context.Context) error {
+	d.sum = sha256.New()
+	errorResponse, err := runTransfer(ctx, d.Cluster, d)
 	switch {
 	case err != nil:
 		return err
@@ -42,30 +44,30 @@ func (d *download) run(ctx context.Context) error {
 	return nil
 }
 
-func (d *download) logInterrupted(node string, why error) {
-	d.cluster.log.Debug("a download was cut off", "node", node, "at", d.received, "err", why)
+func (d *Download) logInterrupted(node string, why error) {
+	d.Cluster.Log.Debug("a download was cut off", "node", node, "at", d.received, "err", why)
 }
 
-func (d *download) canceledError(why error) error {
+func (d *Download) canceledError(why error) error {
 	return bus.E(bus.Unavailable, "the download was canceled: %w", why)
 }
 
-func (d *download) noNodeError(why error) error {
-	return bus.E(bus.Unavailable, "cannot download the file from any node, after %d of %d bytes: %w", d.received, d.size, why).
+func (d *Download) noNodeError(why error) error {
+	return bus.E(bus.Unavailable, "cannot download the file from any node, after %d of %d bytes: %w", d.received, d.Size, why).
 		WithHint("unibusctl cluster status")
 }
 
 // attempt downloads the rest of the file from the node that f has selected. If both results are nil, the file is
 // complete. If the node responds with an error status, attempt returns that response.
-func (d *download) attempt(ctx context.Context, f *failover) (*response, error) {
+func (d *Download) attempt(ctx context.Context, f *failover) (*Response, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	watchdog := time.AfterFunc(stallTimeout, cancel) // reset whenever the transfer makes progress
 	defer watchdog.Stop()
 
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, d.cluster.urls()[f.node]+d.path, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, d.Cluster.URLs()[f.node]+d.Path, nil)
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "cannot make a request for %.200q: %w", d.path, err)
+		return nil, bus.E(bus.Invalid, "cannot make a request for %.200q: %w", d.Path, err)
 	}
 	req.Header.Set(bus.DigestCheckHeader, bus.DigestCheckClient) // download.run checks the digest
 
@@ -73,19 +75,19 @@ func (d *download) attempt(ctx context.Context, f *failover) (*response, error) 
 	if d.received > 0 {
 		req.Header.Set("Range", "bytes="+strconv.FormatInt(d.received, 10)+"-")
 	}
-	if d.etag != "" {
-		req.Header.Set("If-Match", d.etag)
+	if d.Etag != "" {
+		req.Header.Set("If-Match", d.Etag)
 	}
 
-	resp, err := d.cluster.sendTransfer(f.node, req, sig.DigestOf(nil))
+	resp, err := d.Cluster.sendTransfer(f.node, req, sig.DigestOf(nil))
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = resp.Body.Close() }()
 
 	if resp.StatusCode != http.StatusOK && resp.StatusCode != http.StatusPartialContent {
-		errorResponse, err := readResponse(resp, maxResponseSize)
-		if err == nil && errorResponse.status >= http.StatusOK && errorResponse.status < http.StatusMultipleChoices {
+		errorResponse, err := ReadResponse(resp, maxResponseSize)
+		if err == nil && errorResponse.Status >= http.StatusOK && errorResponse.Status < http.StatusMultipleChoices {
 			err = errNotAFile // a success status other than 200 or 206
 		}
 		return errorResponse, err
@@ -101,7 +103,7 @@ var errNotAFile = bus.E(bus.Internal, "the response is not the requested file")
 
 // checkHeaders checks the headers of a download response. For the first response, it records the file's ETag, digest
 // and size. A later response must be for the same file, and cover exactly the part that hasn't been received yet.
-func (d *download) checkHeaders(resp *http.Response) error {
+func (d *Download) checkHeaders(resp *http.Response) error {
 	etag := resp.Header.Get("ETag")
 	length := resp.ContentLength
 	digest, ok := sig.ParseDigest(resp.Header.Get("Repr-Digest"))
@@ -109,21 +111,21 @@ func (d *download) checkHeaders(resp *http.Response) error {
 		return errNotAFile
 	}
 
-	if d.etag == "" {
+	if d.Etag == "" {
 		if resp.StatusCode != http.StatusOK {
 			return errNotAFile
 		}
-		d.etag = etag
+		d.Etag = etag
 		d.digest = digest
-		d.size = length
+		d.Size = length
 		return nil
 	}
 
-	expectedRange := fmt.Sprintf("bytes %d-%d/%d", d.received, d.size-1, d.size)
-	isWholeFile := resp.StatusCode == http.StatusOK && d.received == 0 && length == d.size
-	isRemainder := resp.StatusCode == http.StatusPartialContent && d.received > 0 && length == d.size-d.received &&
+	expectedRange := fmt.Sprintf("bytes %d-%d/%d", d.received, d.Size-1, d.Size)
+	isWholeFile := resp.StatusCode == http.StatusOK && d.received == 0 && length == d.Size
+	isRemainder := resp.StatusCode == http.StatusPartialContent && d.received > 0 && length == d.Size-d.received &&
 		resp.Header.Get("Content-Range") == expectedRange
-	isSameFile := etag == d.etag && digest == d.digest
+	isSameFile := etag == d.Etag && digest == d.digest
 	isExpectedRange := isWholeFile || isRemainder
 	if !isSameFile || !isExpectedRange {
 		return errNotAFile
@@ -133,14 +135,14 @@ func (d *download) checkHeaders(resp *http.Response) error {
 
 // copyBody copies the rest of the file from body to d.w, and adds it to the digest. Each chunk resets watchdog, the
 // timer that cancels a stalled download, and is recorded as progress in f.
-func (d *download) copyBody(body io.Reader, watchdog *time.Timer, f *failover) error {
-	buf := make([]byte, transferBufferSize)
-	for d.received < d.size {
-		n, err := body.Read(buf[:min(int64(len(buf)), d.size-d.received)])
+func (d *Download) copyBody(body io.Reader, watchdog *time.Timer, f *failover) error {
+	buf := make([]byte, TransferBufferSize)
+	for d.received < d.Size {
+		n, err := body.Read(buf[:min(int64(len(buf)), d.Size-d.received)])
 		if n > 0 {
 			watchdog.Reset(stallTimeout)
 			d.sum.Write(buf[:n])
-			if _, err := d.w.Write(buf[:n]); err != nil {
+			if _, err := d.Writer.Write(buf[:n]); err != nil {
 				if e := new(bus.Error); errors.As(err, &e) { // the writer is decrypting the file, and has failed
 					return err
 				}
@@ -149,12 +151,12 @@ func (d *download) copyBody(body io.Reader, watchdog *time.Timer, f *failover) e
 
 			d.received += int64(n)
 			f.recordProgress()
-			if d.options.Progress != nil {
-				d.options.Progress(d.received, d.size)
+			if d.Progress != nil {
+				d.Progress(d.received, d.Size)
 			}
 		}
 
-		if err != nil && d.received < d.size {
+		if err != nil && d.received < d.Size {
 			return err
 		}
 	}

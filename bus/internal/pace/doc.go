@@ -1,0 +1,2 @@
+// Package pace spaces out retries: delays that grow, jitter, and a sleep that can be canceled.
+package pace
