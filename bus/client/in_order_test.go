@@ -126,21 +126,3 @@ func TestInOrderOfManyInFlight(t *testing.T) {
 		}
 	}
 }
-
-// Reading a room with a million senders uses bounded memory.
-func TestInOrderForgetsSessions(t *testing.T) {
-	sender := newIdentity(t).Key()
-	r := newOrderedReader()
-	for n := range uint64(100_000) {
-		r.add(Message{Sender: sender, Seq: n + 1, Header: nats.Header{bus.OrderHeader: {fmt.Sprintf("s%d 1 1", n)}}})
-		r.yieldReady(func(m Message, _ error) bool {
-			if m.Seq != n+1 {
-				t.Fatalf("message %d is followed by %d", n+1, m.Seq)
-			}
-			return true
-		}, false)
-		if remembered := len(r.reorderer.senders[sender].sessions) + len(r.ready) + len(r.slots); remembered > maxStoredSessions {
-			t.Fatalf("%d sessions are remembered", remembered)
-		}
-	}
-}

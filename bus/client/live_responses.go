@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nuid"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/ordering"
 )
 
 // maxSeenResponses limits how many response ids a request remembers for deduplication, so that a responder cannot
@@ -79,7 +80,7 @@ func (in *responseInbox) deliver(id string, m *nats.Msg) {
 		return
 	}
 
-	if messageID := m.Header.Get(messageIDHeader); messageID != "" && len(messageID) <= maxDedupIDLength {
+	if messageID := m.Header.Get(messageIDHeader); messageID != "" && len(messageID) <= ordering.MaxDedupIDLength {
 		// Copy the strings, so that they don't keep all headers in memory.
 		key := [2]string{strings.Clone(m.Header.Get(bus.ResponderHeader)), strings.Clone(messageID)}
 		if q.seen[key] {

@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nuid"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/ordering"
 	"unibus.internal/bus/seal"
 )
 
@@ -60,7 +61,7 @@ type PublishFuture struct {
 	conditional bool   // see OutgoingMessage.IfLast
 	hasCallerID bool   // the caller has chosen the ID
 	duplicate   bool   // the room had already stored the message
-	number      uint64 // the message's number in the sender's order (see orderHeader); only in a durable room
+	number      uint64 // the message's number in the sender's order (see ordering.Header); only in a durable room
 	sendsAlone  bool   // no other message may be in flight; see acquireWindow
 	done        chan struct{}
 	seq         uint64
@@ -428,7 +429,7 @@ func (r *Room) startSend(ctx context.Context, m *nats.Msg, future *PublishFuture
 	number := r.lastNumber
 	future.number = number
 	r.unacked[number] = struct{}{}
-	m.Header.Set(bus.OrderHeader, orderHeader{r.session, number, r.lowestUnacked()}.encode())
+	m.Header.Set(bus.OrderHeader, ordering.Header{Session: r.session, Number: number, Base: r.lowestUnacked()}.Encode())
 	ack := r.sendFirstAttempt(m)
 	r.conn.publishMu.RUnlock() // taken by lockForPublish
 
@@ -557,7 +558,7 @@ func (r *Room) buildMessage(o OutgoingMessage) (topic string, m *nats.Msg, err e
 
 	if r.durable && len(o.Header) > 0 {
 		// Check the headers' limits with a placeholder for the order header. startSend sets the real numbers.
-		m.Header.Set(bus.OrderHeader, orderHeader{r.session, 1, 1}.encode())
+		m.Header.Set(bus.OrderHeader, ordering.Header{Session: r.session, Number: 1, Base: 1}.Encode())
 		if err := bus.CheckHeaders(m.Header); err != nil {
 			return "", nil, err
 		}

@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/ordering"
 	"unibus.internal/bus/internal/pace"
 )
 
@@ -209,7 +210,7 @@ func (p *publishRetry) resend(ctx context.Context) (*pendingAck, error) {
 
 	// Update the order header, because earlier messages may have been stored or abandoned meanwhile.
 	r.mu.Lock()
-	p.message.Header.Set(bus.OrderHeader, orderHeader{r.session, p.future.number, r.lowestUnacked()}.encode())
+	p.message.Header.Set(bus.OrderHeader, ordering.Header{Session: r.session, Number: p.future.number, Base: r.lowestUnacked()}.Encode())
 	r.mu.Unlock()
 
 	return r.conn.sendForAck(p.message), nil

@@ -54,7 +54,7 @@ type Room struct {
 	// then.
 	durableSender atomic.Pointer[Room]
 
-	session       string        // identifies this Room's run of message numbers: see orderHeader
+	session       string        // identifies this Room's run of message numbers: see ordering.Header
 	window        chan struct{} // semaphore with a slot for each message in flight; see acquireWindow
 	exclusiveLock chan struct{} // held while one message acquires all slots
 	leader        atomic.Value  // the name of the node that leads the room's stream; nil: unknown

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/ordering"
 	"unibus.internal/bus/internal/pace"
 )
 
@@ -16,7 +17,7 @@ import (
 type sequencer struct {
 	sub               *RoomSubscription
 	ctx               context.Context
-	reorderer         *reorderer
+	reorderer         *ordering.Reorderer[Message]
 	nextSeq           uint64             // the sequence number to deliver next
 	highestSeq        uint64             // the highest sequence number that is known to exist
 	pending           map[uint64]Message // received messages that wait for earlier ones
@@ -57,14 +58,14 @@ func (r *RoomSubscription) newSequencer(ctx, runCtx context.Context) (*sequencer
 
 	// The reorderer holds a message back until its sender's earlier ones have been delivered, and then calls this
 	// function.
-	s.reorderer = newReorderer(func(m Message) {
+	s.reorderer = ordering.NewReorderer(func(m Message) {
 		// Set m.Next, the position from which an application that saves its cursor would resume. If 7 is delivered
 		// while 5 is still held, that is 5. It is never beyond m.Seq+1, because a cursor pairs it with m's time.
-		m.Next = min(s.reorderer.held.lowest(s.nextSeq), m.Seq+1)
+		m.Next = min(s.reorderer.LowestHeld(s.nextSeq), m.Seq+1)
 		began := time.Now()
 		r.dispatch(runCtx, m)
 		s.handlerTime += time.Since(began)
-	}, &s.stats)
+	})
 
 	api := r.room.conn.cfg.API
 	room := r.room.id
@@ -203,13 +204,13 @@ func (s *sequencer) checkRestored(ctx context.Context) (bool, error) {
 	return true, nil
 }
 
-// recordEarlier shows the reorderer the messages in page that precede the subscription's start, without delivering
+// RecordEarlier shows the reorderer the messages in page that precede the subscription's start, without delivering
 // them. The reorderer holds a message back until it has seen the sender's previous one, so it would otherwise wait for
 // these.
 func (s *sequencer) recordEarlier(page []bus.StoredMessage) {
 	for _, stored := range page {
 		if stored.Seq < s.nextSeq {
-			s.reorderer.recordEarlier(messageFromStored(s.sub.room.id, stored))
+			s.reorderer.RecordEarlier(messageFromStored(s.sub.room.id, stored).label())
 			s.recordStoredAt(stored.Time)
 		}
 	}
@@ -300,8 +301,7 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, s *sequencer) {
 		}
 
 		// Publish a copy of the statistics for other goroutines.
-		stats := s.stats
-		r.sequencerStats.Store(&stats)
+		r.sequencerStats.Store(s.copyStats())
 
 		// A drain is finished once everything has been fetched and delivered.
 		if isDraining && !fetchToEnd && heldTimer == nil && !s.hasMissing() {
@@ -328,6 +328,15 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, s *sequencer) {
 		case <-heldTimer:
 		}
 	}
+}
+
+// copyStats returns the counts of the sequencer and its reorderer together.
+func (s *sequencer) copyStats() *SubscriptionStats {
+	stats := s.stats
+	stats.Duplicates += s.reorderer.Stats.Duplicates
+	stats.Reordered = s.reorderer.Stats.Reordered
+	stats.Late = s.reorderer.Stats.Late
+	return &stats
 }
 
 // hasMissing reports whether a message that is known to exist has not been received yet.
@@ -407,10 +416,10 @@ func (s *sequencer) deliver(m Message) {
 
 	// A member who is restricted to some topics may never see the sender's earlier messages, so don't wait for them.
 	if s.isTopicRestricted() {
-		s.reorderer.deliver(m)
+		s.reorderer.Deliver(m)
 		return
 	}
-	s.reorderer.add(m, s.now())
+	s.reorderer.Add(m, m.label(), s.now())
 }
 
 // isTopicRestricted reports whether the user may read only some topics of the room.
@@ -421,7 +430,7 @@ func (s *sequencer) isTopicRestricted() bool {
 // expireHeld delivers the messages whose wait for their sender's earlier messages has timed out. It returns a channel
 // that fires at the next such timeout, or nil if no message is waiting.
 func (s *sequencer) expireHeld() <-chan time.Time {
-	if at := s.reorderer.expire(s.now()); !at.IsZero() {
+	if at := s.reorderer.Expire(s.now()); !at.IsZero() {
 		return time.After(at.Sub(s.now()))
 	}
 	return nil

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/ordering"
 )
 
 const (
@@ -57,7 +58,7 @@ type Subscription struct {
 	workerDone   chan struct{} // closed when handlerLoop ends; nil if it is not running
 
 	acceptMu     sync.Mutex // held during enqueue; also guards the fields below
-	dedup        deduplicator
+	dedup        ordering.Deduplicator
 	flushingHeld bool // completeHandover is enqueuing the held messages
 
 	subscribedAt    time.Time // when the subscription began
@@ -392,7 +393,7 @@ func (s *Subscription) enqueue(m *nats.Msg, generation int) {
 	replySubject := ""
 	var expiry requestExpiry
 	if s.isResponder {
-		id = m.Reply[max(0, len(m.Reply)-maxDedupIDLength):]
+		id = m.Reply[max(0, len(m.Reply)-ordering.MaxDedupIDLength):]
 		replySubject = m.Reply
 		expiry = s.conn.extractExpiryHeader(m)
 	}
@@ -400,7 +401,7 @@ func (s *Subscription) enqueue(m *nats.Msg, generation int) {
 	// During a handover, and while the messages that were held back during one are being queued (flushingHeld),
 	// duplicates are likely. The last argument then tells the deduplicator not to forget any entries.
 	sender, err := s.senders.Key(senderToken)
-	if err != nil || s.dedup.isDuplicate(messageKey{sender, id}, generation, time.Now(), isHandingOver || s.flushingHeld) {
+	if err != nil || s.dedup.IsDuplicate(ordering.MessageKey{Sender: sender, ID: id}, generation, time.Now(), isHandingOver || s.flushingHeld) {
 		return
 	}
 

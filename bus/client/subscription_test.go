@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/ordering"
 )
 
 // TestHandoverDeduplicates delivers messages of two connections to a subscription, as servers do that
@@ -23,7 +24,7 @@ func testHandoverDeduplicates(t *testing.T) {
 	alice, bob := newIdentity(t).Key(), newIdentity(t).Key()
 	var heard []string
 	s := &Subscription{room: "ops", handler: func(m Message) {
-		<-time.After(dedupWindow) // a handler may be this slow
+		<-time.After(ordering.DedupWindow) // a handler may be this slow
 		heard = append(heard, string(m.Data))
 	}}
 	says := func(who bus.UserKey, id, text string) *nats.Msg {
@@ -188,24 +189,5 @@ func TestHandoverKeepsPendingMessages(t *testing.T) {
 		case <-time.After(20 * time.Second):
 			t.Fatalf("%s is lost, and %d messages are reported", want, sub.Dropped())
 		}
-	}
-}
-
-func TestDeduplicatorForgetsOldMessages(t *testing.T) {
-	var c deduplicator
-	now := time.Now()
-	id := func(n int) messageKey { return messageKey{id: string(rune('a' + n))} }
-	for n := range 5 * dedupListSize {
-		if c.isDuplicate(id(n), 1, now, false) {
-			t.Fatalf("message %d is new", n)
-		}
-	}
-	if n := len(c.recent) + len(c.previous); n > 2*dedupListSize {
-		t.Errorf("%d messages are remembered, want at most %d", n, 2*dedupListSize)
-	}
-	if last := id(5*dedupListSize - 1); !c.isDuplicate(last, 2, now.Add(dedupWindow-1), false) {
-		t.Error("a copy is taken for a new message")
-	} else if c.isDuplicate(last, 2, now.Add(dedupWindow), false) {
-		t.Error("the same id, much later, is taken for a copy")
 	}
 }

@@ -1,4 +1,4 @@
-package client
+package ordering
 
 import (
 	"strings"
@@ -8,52 +8,52 @@ import (
 )
 
 const (
-	// dedupWindow is the longest time between two copies of a message for the second to be recognized as a duplicate. A
+	// DedupWindow is the longest time between two copies of a message for the second to be recognized as a duplicate. A
 	// busy server can deliver its copy several seconds late.
-	dedupWindow = 10 * time.Second
-	// maxDedupIDLength is the greatest length of a message id that is remembered.
-	maxDedupIDLength = 64
+	DedupWindow = 10 * time.Second
+	// MaxDedupIDLength is the greatest length of a message id that is remembered.
+	MaxDedupIDLength = 64
 	// dedupListSize is the minimum number of recent messages that a subscription remembers in order to detect
 	// duplicates.
 	dedupListSize = 1024
 )
 
-// deduplicator detects duplicates among a room's recent messages. When a Conn moves to a new NATS connection, the old
+// Deduplicator detects duplicates among a room's recent messages. When a Conn moves to a new NATS connection, the old
 // and the new server can both deliver the same message. The zero value is ready to use.
 //
 // Duplicates come only over different connections, which is rare. So the recent messages are just appended to a list,
-// which is indexed for dedupWindow after each change of the connection.
-type deduplicator struct {
+// which is indexed for DedupWindow after each change of the connection.
+type Deduplicator struct {
 	recent, previous []dedupEntry              // when recent is full, it replaces previous
-	index            map[messageKey]dedupEntry // the newest entry of each key; nil while no copy can arrive
+	index            map[MessageKey]dedupEntry // the newest entry of each key; nil while no copy can arrive
 	generation       int                       // of the last message
 	switchedAt       time.Time                 // when generation last changed
 }
 
-// messageKey identifies a message for deduplication. It includes the sender, so that a member cannot suppress another
+// MessageKey identifies a message for deduplication. It includes the sender, so that a member cannot suppress another
 // member's message by reusing its id.
-type messageKey struct {
-	sender bus.UserKey
-	id     string
+type MessageKey struct {
+	Sender bus.UserKey
+	ID     string
 }
 
 type dedupEntry struct {
-	key        messageKey
+	key        MessageKey
 	generation int
 	at         time.Time
 }
 
-// isDuplicate records a message that arrived at now, and reports whether a different connection has already delivered
+// IsDuplicate records a message that arrived at now, and reports whether a different connection has already delivered
 // it. That can happen when the Conn switches connections, because both receive for a moment. generation identifies the
 // connection. The same id on the same connection is not a duplicate, because the sender has published it again.
 //
 // Messages are remembered in two lists: recent, and previous, which is the last recent list that filled up. Switches
-// are rare, so normally a message is only appended. index, a map for searching both lists, exists only for dedupWindow
+// are rare, so normally a message is only appended. index, a map for searching both lists, exists only for DedupWindow
 // after a switch.
 //
 // isSwitching is true during a switch, when no messages may be forgotten.
-func (d *deduplicator) isDuplicate(key messageKey, generation int, now time.Time, isSwitching bool) bool {
-	if key.id == "" || len(key.id) > maxDedupIDLength {
+func (d *Deduplicator) IsDuplicate(key MessageKey, generation int, now time.Time, isSwitching bool) bool {
+	if key.ID == "" || len(key.ID) > MaxDedupIDLength {
 		return false
 	}
 
@@ -66,12 +66,12 @@ func (d *deduplicator) isDuplicate(key messageKey, generation int, now time.Time
 			d.buildIndex()
 		}
 	}
-	if d.index != nil && now.Sub(d.switchedAt) >= dedupWindow {
+	if d.index != nil && now.Sub(d.switchedAt) >= DedupWindow {
 		d.index = nil
 	}
 
 	// Without an index, the lookup in the nil map finds nothing, which is right because no duplicates can arrive then.
-	if earlier, known := d.index[key]; known && earlier.generation != generation && now.Sub(earlier.at) < dedupWindow {
+	if earlier, known := d.index[key]; known && earlier.generation != generation && now.Sub(earlier.at) < DedupWindow {
 		return true
 	}
 
@@ -87,7 +87,7 @@ func (d *deduplicator) isDuplicate(key messageKey, generation int, now time.Time
 	}
 
 	// Remember the message. Copy the id, because a substring of the headers would keep all of them in memory.
-	key.id = strings.Clone(key.id)
+	key.ID = strings.Clone(key.ID)
 	entry := dedupEntry{key, generation, now}
 	d.recent = append(d.recent, entry)
 	if d.index != nil {
@@ -97,8 +97,8 @@ func (d *deduplicator) isDuplicate(key messageKey, generation int, now time.Time
 }
 
 // buildIndex indexes the remembered messages by key. If a key occurs twice, the newer entry wins.
-func (d *deduplicator) buildIndex() {
-	d.index = make(map[messageKey]dedupEntry, len(d.previous)+len(d.recent))
+func (d *Deduplicator) buildIndex() {
+	d.index = make(map[MessageKey]dedupEntry, len(d.previous)+len(d.recent))
 	for _, entries := range [][]dedupEntry{d.previous, d.recent} {
 		for _, e := range entries {
 			d.index[e.key] = e
