@@ -183,7 +183,7 @@ func (k *Keys) Grant(ctx context.Context, id bus.RoomID, user bus.UserKey, first
 func (r *roomKeys) grantKeys(ctx context.Context, user bus.UserKey, recipientKey bus.EncryptionKey, keys map[uint64]seal.Key) error {
 	var granted []bus.GrantedKey
 	for _, epoch := range slices.Sorted(maps.Keys(keys)) {
-		envelope, err := seal.SealEnvelope(r.userKeys.cfg.Identity, r.rosters.at(epoch), keys[epoch], user, recipientKey)
+		envelope, err := seal.SealEnvelope(r.userKeys.cfg.Identity, r.rosters.At(epoch), keys[epoch], user, recipientKey)
 		if err != nil {
 			return err
 		}

@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/pace"
+	"unibus.internal/bus/internal/rosters"
 	"unibus.internal/bus/seal"
 )
 
@@ -69,7 +70,7 @@ type Appointed struct {
 
 // appointmentsAfter returns the room owners that admins appointed after the given epoch (key generation). It finds them
 // in chain, the room's verified member lists (rosters), one for each epoch.
-func appointmentsAfter(chain rosterChain, afterEpoch uint64) []Appointed {
+func appointmentsAfter(chain rosters.Chain, afterEpoch uint64) []Appointed {
 	out := []Appointed{}
 	for i, roster := range chain {
 		if roster.Appointed == nil || roster.Epoch <= afterEpoch {

@@ -173,11 +173,11 @@ func (r *roomKeys) lookupEpoch(ctx context.Context, chargedTo bus.UserKey, epoch
 		}
 	}
 	if hasKey {
-		return seal.Epoch{Roster: r.rosters.at(epoch), Key: key}, nil
+		return seal.Epoch{Roster: r.rosters.At(epoch), Key: key}, nil
 	}
 
 	// There is no key for this user. Work out why.
-	if roster := r.rosters.at(epoch); roster != nil {
+	if roster := r.rosters.At(epoch); roster != nil {
 		me := r.userKeys.cfg.Identity.Key()
 		if _, isMember := roster.Member(me); !isMember {
 			return seal.Epoch{}, bus.E(bus.NotFound,

@@ -143,7 +143,7 @@ func (r *roomKeys) adoptEpoch(ctx context.Context, next *signedEpoch) error {
 	if err := r.refresh(ctx); err != nil {
 		return err
 	}
-	if stored := r.rosters.at(next.Epoch); stored == nil || stored.Hash() != next.Hash() {
+	if stored := r.rosters.At(next.Epoch); stored == nil || stored.Hash() != next.Hash() {
 		return r.raiseAlertFor(bus.E(bus.Forbidden,
 			"the servers accepted your new key (epoch %d) for room %s, but now return a different one",
 			next.Epoch, r.roomID))

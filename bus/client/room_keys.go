@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/rosters"
 	"unibus.internal/bus/seal"
 )
 
@@ -84,7 +85,7 @@ type roomKeys struct {
 	roomID   bus.RoomID
 	lockCh   chan struct{}
 
-	rosters         rosterChain
+	rosters         rosters.Chain
 	keysByEpoch     map[uint64]seal.Key // the room keys that this user has, by epoch (key generation)
 	lastResponse    bus.RoomKeys        // the newest response of the servers, without epochs
 	refreshedAt     time.Time           // when the newest response came
@@ -113,7 +114,7 @@ type knownEpochs struct {
 func (r *roomKeys) publishKeysToDecryptors() {
 	snapshot := &knownEpochs{epochs: map[uint64]seal.Epoch{}, newest: r.newestRoster().Epoch, newestSeenAt: r.newestSeenAt}
 	for epoch, key := range r.keysByEpoch {
-		snapshot.epochs[epoch] = seal.Epoch{Roster: r.rosters.at(epoch), Key: key}
+		snapshot.epochs[epoch] = seal.Epoch{Roster: r.rosters.At(epoch), Key: key}
 	}
 	r.snapshot.Store(snapshot)
 }
@@ -130,7 +131,7 @@ func (r *roomKeys) lock(ctx context.Context) error {
 
 func (r *roomKeys) unlock() { <-r.lockCh }
 
-func (r *roomKeys) newestRoster() *seal.Roster { return r.rosters.newest() }
+func (r *roomKeys) newestRoster() *seal.Roster { return r.rosters.Newest() }
 
 // status describes the room's current key and members, from the cached state and the trust store. The caller holds the
 // lock.
@@ -257,7 +258,7 @@ func (r *roomKeys) refreshAfter(ctx context.Context, afterEpoch uint64) error {
 // If verification fails, it raises an alert and caches nothing.
 func (r *roomKeys) fetchEpochsAfter(ctx context.Context, afterEpoch uint64, trusted TrustedRoom) (err error) {
 	now := r.userKeys.cfg.Now()
-	rosters := slices.Clone(r.rosters)
+	chain := slices.Clone(r.rosters)
 	envelopes := map[uint64][]byte{} // the room keys, encrypted for this user, by epoch
 	var page bus.RoomKeys            // declared here so that the last page outlives the loop
 
@@ -269,14 +270,14 @@ func (r *roomKeys) fetchEpochsAfter(ctx context.Context, afterEpoch uint64, trus
 		// A client that has never seen the room must take its first roster on trust anyway, so it can skip a long
 		// history and verify that later. The servers suggest an epoch to start at (Begin). If that saves pages, start
 		// over from there. The new call has a nonzero afterEpoch, so it can't get here again.
-		if len(rosters) == 0 && trusted.Epoch == 0 && afterEpoch == 0 && // the room is new to this client
+		if len(chain) == 0 && trusted.Epoch == 0 && afterEpoch == 0 && // the room is new to this client
 			page.Next > 0 && // there is another page, which begins after epoch Next
 			page.Begin > page.Next { // and the suggested start is later still
 			return r.fetchEpochsAfter(ctx, page.Begin-1, trusted)
 		}
 
 		for _, e := range page.Epochs {
-			if rosters, err = r.verifyAndAppend(rosters, page.Creator, e, afterEpoch); err != nil {
+			if chain, err = r.verifyAndAppend(chain, page.Creator, e, afterEpoch); err != nil {
 				return r.raiseAlertFor(err)
 			}
 			envelopes[e.Epoch] = e.Envelope
@@ -285,7 +286,7 @@ func (r *roomKeys) fetchEpochsAfter(ctx context.Context, afterEpoch uint64, trus
 
 	// Check the result against the trust store, and save it there. page.Epoch is the room's newest epoch, according to
 	// the servers.
-	if err := r.pinChain(rosters, page.Epoch, trusted, now); err != nil {
+	if err := r.pinChain(chain, page.Epoch, trusted, now); err != nil {
 		if errors.Is(err, errTrustChanged) {
 			return err
 		}
@@ -293,11 +294,11 @@ func (r *roomKeys) fetchEpochsAfter(ctx context.Context, afterEpoch uint64, trus
 	}
 
 	// Everything is verified, so update the cache.
-	if rosters.newest().Epoch > r.newestRoster().Epoch {
+	if chain.Newest().Epoch > r.newestRoster().Epoch {
 		r.newestSeenAt = now
 	}
 	page.Epochs = nil // lastResponse needs only the room's status
-	r.rosters = rosters
+	r.rosters = chain
 	r.lastResponse = page
 	r.refreshedAt = now
 
@@ -336,35 +337,18 @@ func (r *roomKeys) raiseAlertFor(err error) error {
 	return err
 }
 
-// parseRoster parses the signed member list in e, and checks that it is for the epoch that e claims.
-func (r *roomKeys) parseRoster(e bus.RoomEpoch) (*seal.Roster, error) {
-	roster, err := seal.ParseRoster(e.Roster)
-	if bus.CodeOf(err) == bus.Conflict { // the roster has the format of a newer release
-		return nil, err
-	}
-	if err != nil {
-		return nil, bus.E(bus.Forbidden, "the servers returned an invalid roster (signed member list) for room %s: %w", r.roomID, err)
-	}
-
-	if roster.Epoch != e.Epoch {
-		return nil, bus.E(bus.Forbidden, "the servers returned the member list for key epoch %d of room %s when asked for epoch %d",
-			roster.Epoch, r.roomID, e.Epoch)
-	}
-	return roster, nil
-}
-
 // verifyAndAppend verifies that the roster (signed member list) in e follows the last one in chain, and returns chain
 // with the roster appended. creator is the room's creator, and afterEpoch is the epoch after which the fetch began.
-func (r *roomKeys) verifyAndAppend(chain rosterChain, creator bus.UserKey, e bus.RoomEpoch, afterEpoch uint64) (rosterChain, error) {
-	roster, err := r.parseRoster(e)
+func (r *roomKeys) verifyAndAppend(chain rosters.Chain, creator bus.UserKey, e bus.RoomEpoch, afterEpoch uint64) (rosters.Chain, error) {
+	roster, err := rosters.Parse(r.roomID, e)
 	if err != nil {
 		return nil, err
 	}
 
 	// A roster that we already have must not have changed.
-	if known := chain.at(e.Epoch); known != nil {
+	if known := chain.At(e.Epoch); known != nil {
 		if roster.Room != r.roomID || roster.Hash() != known.Hash() {
-			return nil, r.errRosterChanged(e.Epoch)
+			return nil, rosters.ChangedError(r.roomID, e.Epoch)
 		}
 		return chain, nil
 	}
@@ -378,7 +362,7 @@ func (r *roomKeys) verifyAndAppend(chain rosterChain, creator bus.UserKey, e bus
 
 	var previous *seal.Roster
 	if len(chain) > 0 {
-		previous = chain.newest()
+		previous = chain.Newest()
 	}
 
 	// If an admin has appointed the roster's signer, the user must trust that admin.
@@ -395,15 +379,6 @@ func (r *roomKeys) verifyAndAppend(chain rosterChain, creator bus.UserKey, e bus
 	return append(chain, roster), nil
 }
 
-func (r *roomKeys) errRosterChanged(epoch uint64) error {
-	return bus.E(bus.Forbidden, "the servers returned a different signed member list for room %s (key epoch %d) than before", r.roomID, epoch).
-		WithHint(restoreHint, r.roomID)
-}
-
-// restoreHint is the hint for errors in which the servers return an older state than the client has
-// seen.
-const restoreHint = "if a backup was restored: unibusctl room verify %s --accept, then restart your programs"
-
 // pinChain detects servers that roll back or rewrite an encrypted room's history. That history is a hash chain of
 // rosters (signed member lists), one for each epoch (key generation). The local trust store has a "pin" for the room:
 // the number and hash of the newest roster that this client has accepted.
@@ -411,56 +386,47 @@ const restoreHint = "if a backup was restored: unibusctl room verify %s --accept
 // pinChain checks that chain contains the pinned roster and ends at reportedEpoch, the newest epoch according to the
 // servers. It then moves the pin to the end of chain. If another process has moved the pin since chain was fetched, it
 // returns errTrustChanged instead.
-func (r *roomKeys) pinChain(chain rosterChain, reportedEpoch uint64, entryBeforeFetch TrustedRoom, now time.Time) error {
+func (r *roomKeys) pinChain(chain rosters.Chain, reportedEpoch uint64, entryBeforeFetch TrustedRoom, now time.Time) error {
 	return r.userKeys.cfg.Trust.Update(func(t *Trust) error {
 		entry := t.Rooms[r.roomID]
-		newest := chain.newest()
-		rosterAtPin := chain.at(entryBeforeFetch.Epoch)
-
-		switch {
-		case entry.Epoch != entryBeforeFetch.Epoch || entry.Roster != entryBeforeFetch.Roster:
+		if entry.Epoch != entryBeforeFetch.Epoch || entry.Roster != entryBeforeFetch.Roster {
 			return errTrustChanged
-		case reportedEpoch < entry.Epoch:
-			return bus.E(bus.Forbidden,
-				"the servers returned key epoch %d of room %s, but this client has already seen epoch %d: they show an old state",
-				reportedEpoch, r.roomID, entry.Epoch).
-				WithHint(restoreHint, r.roomID)
-		case newest.Epoch != reportedEpoch:
-			return bus.E(bus.Forbidden,
-				"the servers report that room %s has %d key epochs, but this client knows of %d: they show an old state, or none",
-				r.roomID, reportedEpoch, newest.Epoch).WithHint(restoreHint, r.roomID)
-		case entry.Epoch > 0 && (rosterAtPin == nil || rosterAtPin.Hash() != entry.Roster):
-			return bus.E(bus.Forbidden,
-				"the servers show another epoch %d of room %s than before: the room's history was changed", entry.Epoch, r.roomID).
-				WithHint(restoreHint, r.roomID)
-		case newest.Epoch == 0: // the room has no key yet, so there is nothing to save
-			return nil
+		}
+		if err := chain.VerifyAgainstPin(r.roomID, entry.Epoch, entry.Roster, reportedEpoch); err != nil {
+			return err
 		}
 
-		// Move the pin.
-		updated := entry
-		if entry.Epoch != newest.Epoch {
-			updated.Epoch = newest.Epoch
-			updated.Roster = newest.Hash()
-			updated.Seen = now.UTC().Truncate(time.Second)
+		if reportedEpoch > 0 { // otherwise the room has no key yet, so there is nothing to save
+			t.Rooms[r.roomID] = movePin(entry, chain, now)
 		}
-
-		// The user must be warned whenever an admin has appointed an owner. Appointed is the epoch up to which no such
-		// warning is outstanding. Advance it to the newest epoch, or if the user has yet to confirm an appointment,
-		// only to the epoch before that one.
-		updated.Appointed = max(entry.Appointed, newest.Epoch)
-		if unconfirmed := appointmentsAfter(chain, entry.Appointed); len(unconfirmed) > 0 {
-			updated.Appointed = unconfirmed[0].Epoch - 1
-		}
-
-		// If this is the first time that we see the room and the early history was skipped, remember to verify it
-		// later.
-		if first := chain[0]; entry.Epoch == 0 && first.Epoch > 1 {
-			updated.Skipped = Skipped{first.Epoch, first.Hash()}
-		}
-		t.Rooms[r.roomID] = updated
 		return nil
 	})
+}
+
+// movePin returns a room's entry in the trust store after the client has accepted chain, which must not be empty.
+func movePin(entry TrustedRoom, chain rosters.Chain, now time.Time) TrustedRoom {
+	newest := chain.Newest()
+	updated := entry
+	if entry.Epoch != newest.Epoch {
+		updated.Epoch = newest.Epoch
+		updated.Roster = newest.Hash()
+		updated.Seen = now.UTC().Truncate(time.Second)
+	}
+
+	// The user must be warned whenever an admin has appointed an owner. Appointed is the epoch up to which no such
+	// warning is outstanding. Advance it to the newest epoch, or if the user has yet to confirm an appointment,
+	// only to the epoch before that one.
+	updated.Appointed = max(entry.Appointed, newest.Epoch)
+	if unconfirmed := appointmentsAfter(chain, entry.Appointed); len(unconfirmed) > 0 {
+		updated.Appointed = unconfirmed[0].Epoch - 1
+	}
+
+	// If this is the first time that we see the room and the early history was skipped, remember to verify it
+	// later.
+	if first := chain[0]; entry.Epoch == 0 && first.Epoch > 1 {
+		updated.Skipped = Skipped{first.Epoch, first.Hash()}
+	}
+	return updated
 }
 
 // openEnvelopes decrypts envelopes, which are room keys encrypted for one user, and returns the keys by epoch (key
@@ -472,7 +438,7 @@ func (r *roomKeys) openEnvelopes(
 	keys := map[uint64]seal.Key{}
 	for _, epoch := range slices.Sorted(maps.Keys(envelopes)) {
 		// Also skip an epoch that has no envelope, or no known roster (signed member list) to check the key against.
-		if _, hasKey := r.keysByEpoch[epoch]; hasKey || envelopes[epoch] == nil || r.rosters.at(epoch) == nil {
+		if _, hasKey := r.keysByEpoch[epoch]; hasKey || envelopes[epoch] == nil || r.rosters.At(epoch) == nil {
 			continue
 		}
 
@@ -483,7 +449,7 @@ func (r *roomKeys) openEnvelopes(
 			private, err = privateKey(keyNumber)
 		}
 		if err == nil {
-			key, err = seal.OpenEnvelope(envelopes[epoch], private, r.rosters.at(epoch), r.newestRoster())
+			key, err = seal.OpenEnvelope(envelopes[epoch], private, r.rosters.At(epoch), r.newestRoster())
 		}
 		if err != nil {
 			r.userKeys.raiseAlert(r.roomID, alertUser, err) // continue without this key

@@ -3,31 +3,11 @@ package client
 import (
 	"context"
 	"maps"
-	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/rosters"
 	"unibus.internal/bus/seal"
 )
-
-// rosterChain holds a room's verified rosters (signed member lists), one per consecutive epoch (key generation), up to
-// the newest. It need not start at epoch 1: a room can have thousands of epochs, and a sender needs only the last one.
-type rosterChain []*seal.Roster
-
-// newest returns the last member list in the chain. For an empty chain it returns a list with epoch 0 and no members.
-func (c rosterChain) newest() *seal.Roster {
-	if len(c) == 0 {
-		return &seal.Roster{}
-	}
-	return c[len(c)-1]
-}
-
-// at returns the signed member list of the given epoch (key generation), or nil if the chain does not include it.
-func (c rosterChain) at(epoch uint64) *seal.Roster {
-	if len(c) == 0 || epoch < c[0].Epoch || epoch > c.newest().Epoch {
-		return nil
-	}
-	return c[epoch-c[0].Epoch]
-}
 
 // minRosterPage is the minimum number of epochs that extendChainTo fetches, so that reading a room's
 // history backwards does not cost one request per epoch.
@@ -57,7 +37,7 @@ func (r *roomKeys) extendChainTo(ctx context.Context, epoch uint64) error {
 // user's encrypted copies of the room keys, by epoch.
 func (r *roomKeys) fetchOlderRosters(
 	ctx context.Context, first, end uint64, wantHash seal.Hash,
-) (older rosterChain, envelopes map[uint64][]byte, err error) {
+) (older rosters.Chain, envelopes map[uint64][]byte, err error) {
 	// Fetch at least a full page, so that reading backwards doesn't cost one request per epoch. Epochs start at 1.
 	if end > minRosterPage {
 		first = min(first, end-minRosterPage)
@@ -71,7 +51,7 @@ func (r *roomKeys) fetchOlderRosters(
 			return nil, nil, err
 		}
 		for _, e := range page.Epochs {
-			roster, err := r.parseRoster(e)
+			roster, err := rosters.Parse(r.roomID, e)
 			if err != nil {
 				return nil, nil, r.raiseAlertFor(err)
 			}
@@ -80,23 +60,13 @@ func (r *roomKeys) fetchOlderRosters(
 				envelopes[e.Epoch] = e.Envelope
 			}
 		}
-		if older.newest().Epoch+1 >= end {
+		if older.Newest().Epoch+1 >= end {
 			break
 		}
 	}
 
-	// Follow the chain of hashes backwards, from the roster that we trust down to first. end and wantHash move back
-	// with each step.
-	for _, roster := range slices.Backward(older) {
-		if roster.Room != r.roomID || roster.Epoch+1 != end || roster.Hash() != wantHash {
-			return nil, nil, r.raiseAlertFor(r.errRosterChanged(roster.Epoch))
-		}
-		end = roster.Epoch
-		wantHash = roster.Previous
-	}
-	if end != first {
-		return nil, nil, r.raiseAlertFor(bus.E(bus.Forbidden, "the servers no longer return key epoch %d of room %s", first, r.roomID).
-			WithHint(restoreHint, r.roomID))
+	if err := older.VerifyLeadsTo(r.roomID, first, end, wantHash); err != nil {
+		return nil, nil, r.raiseAlertFor(err)
 	}
 	return older, envelopes, nil
 }
@@ -129,24 +99,8 @@ func (r *roomKeys) verifySkippedHistory(ctx context.Context) error {
 			return err
 		}
 
-		// Check that each roster is a valid successor of the one before, and has no owner appointed by an admin.
-		var previous *seal.Roster
-		for _, roster := range page {
-			if roster.Appointed != nil {
-				return r.raiseAlertFor(bus.E(bus.Forbidden,
-					"the servers have hidden that admin %s appointed %s as an owner of room %s",
-					roster.Appointed.Admin.NKey(), roster.Signer.NKey(), r.roomID).
-					WithHint("the servers may be compromised. Check who is in the room: unibusctl room members %s", r.roomID))
-			}
-
-			// The first roster of a page has no predecessor to compare with, and is checked as the last one of the next
-			// page. Epoch 1 needs none.
-			if previous != nil || roster.Epoch == 1 {
-				if err := roster.VerifySuccessor(previous, r.roomID, r.lastResponse.Creator, nil); err != nil {
-					return r.raiseAlertFor(err)
-				}
-			}
-			previous = roster
+		if err := page.VerifyWithoutAppointments(r.roomID, r.lastResponse.Creator); err != nil {
+			return r.raiseAlertFor(err)
 		}
 
 		// Save the page's first roster as the progress, or zero if it is the room's first. Don't overwrite progress
