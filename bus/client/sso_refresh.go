@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/apiconn"
+	"unibus.internal/bus/internal/idp"
 	"unibus.internal/bus/internal/pace"
 	"unibus.internal/bus/internal/safefile"
 )
@@ -337,12 +338,12 @@ func (r *ssoRefresher) exchangeToken(ctx context.Context, session *SSOSession) e
 
 // useRefreshToken requests new tokens from the provider. A provider may accept each refresh token only once, so the new
 // one is saved before anything else can fail, even if the response is otherwise useless.
-func (r *ssoRefresher) useRefreshToken(ctx context.Context, session *SSOSession) (Tokens, error) {
-	tokens, err := session.exchange(ctx, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {session.Refresh}},
+func (r *ssoRefresher) useRefreshToken(ctx context.Context, session *SSOSession) (idp.Tokens, error) {
+	tokens, err := idp.Provider(session.Provider).Exchange(ctx, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {session.Refresh}},
 		r.cluster.Routes.Proxy)
 
 	// Drop the old token only if the provider says that it is invalid. Any other error may be temporary.
-	if oauthErrorCode(err) == "invalid_grant" {
+	if idp.ErrorCode(err) == "invalid_grant" {
 		session.Refresh = ""
 	}
 
