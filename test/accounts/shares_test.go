@@ -228,7 +228,7 @@ func (s *shareSite) removeByRollout(t *testing.T) {
 	s.checkForms(t, 2, 3)
 }
 
-// addWithNewAccount shows that a reload refuses an account together with its share, and that restarts lose nothing.
+// addWithNewAccount shows that a reload of only some nodes refuses an account together with its share, and that restarts lose nothing.
 func (s *shareSite) addWithNewAccount(t *testing.T) {
 	w := s.In(t)
 	stats := s.enter(t, 1, "stats")
@@ -244,7 +244,8 @@ func (s *shareSite) addWithNewAccount(t *testing.T) {
 	}
 	shares := append(allShares(), "from=late to=stats subjects=late.>")
 	w.RenderAccounts(append(slices.Clone(w.Accounts), "late")...)
-	s.rollout(t, shares, 1, "reload --yes", "not every server has the account late", "without its SHARE rows first")
+	s.rollout(t, shares, 0, "reload", "The rollout adds the share") // test/fleet/rollouts.sh carries out this plan
+	s.rollout(t, shares, 1, "reload --from n2 --yes", "not every server has the account late", "without its SHARE rows first")
 	s.want(t, 1, []string{"account", "show", "late"}, "there is no account late")
 	s.rollout(t, allShares(), 0, "reload --yes")
 	s.rollout(t, shares, 0, "reload --yes")

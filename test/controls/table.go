@@ -711,7 +711,7 @@ var core = []Control{
 	},
 	{
 		"rollout-stop", "a rollout continues after a node failed to return, and ends the quorum",
-		[]Edit{{"cli/unibusctl/internal/ops/rollout/rollout.go", "err := do(i); err != nil {\n\t\t\treturn err", "err := do(i); err != nil {\n\t\t\tcontinue"}},
+		[]Edit{{"cli/unibusctl/internal/ops/rollout/engine.go", "do); err != nil {\n\t\t\treturn r.stoppedAt(s.Node, err)", "do); err != nil {\n\t\t\tcontinue"}},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/rollout", Name: "TestRolloutStopsAtTheFirst"}},
 	},
 	{

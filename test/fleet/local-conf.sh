@@ -125,8 +125,8 @@ fatal_edit() {
 		before=$(loads 2 3)
 		add_line "$fatal"
 		case $command in
-		'cluster rollout reload') run_command 1 "$command" ;;
-		*) run_command 3 "$command" ;; # these ask for the reload over NATS, and get no answer
+		'cluster reload') run_command 3 "$command" ;; # it asks for the reload over NATS, and gets no answer
+		*) run_command 1 "$command" ;;
 		esac
 		if [[ $command != 'cluster reload' ]]; then # it has no access to the node's files and log
 			said 'local.conf failed on n1' 'error connecting to syslog'

@@ -45,7 +45,7 @@ func ClusterCommand(a *cmdutil.App, status, check, wait, initCommand, convert *c
 func clusterReloadCommand(a *cmdutil.App) *cli.Command {
 	var sysSeed string
 	var only []string
-	var dryRun bool
+	var dryRun, ignoresIncomplete bool
 	return &cli.Command{
 		Name: "reload", Usage: "reload the NATS servers' configuration, one at a time",
 		Description: "Tells each NATS server to reload the configuration already on its disk. To install a changed " +
@@ -62,6 +62,7 @@ func clusterReloadCommand(a *cmdutil.App) *cli.Command {
 				Name: "node", Usage: "reload only `NODE`, in the order given (repeat); default: all nodes, sorted by name",
 				Action: cmdutil.ParseIntoList(&only, cmdutil.ParseString),
 			},
+			cmdutil.IgnoreIncompleteFlag(&ignoresIncomplete),
 			term.DryRunFlag(&dryRun),
 		},
 		Action: func(c *cli.Context) error {
@@ -71,8 +72,8 @@ func clusterReloadCommand(a *cmdutil.App) *cli.Command {
 			}
 			ctx, cancel := a.WithTimeout(c.Context, 5*time.Minute)
 			defer cancel()
-			return rollout.Reload(ctx, &a.Console, rollout.Options{Endpoints: reach, Live: a.OpenLiveAt, Log: cmdutil.NewAuditLog(a, reach)},
-				only, dryRun)
+			o := rollout.Options{Endpoints: reach, Live: a.OpenLiveAt, Log: cmdutil.NewAuditLog(a, reach), IgnoresIncomplete: ignoresIncomplete}
+			return rollout.Reload(ctx, &a.Console, o, only, dryRun)
 		},
 	}
 }

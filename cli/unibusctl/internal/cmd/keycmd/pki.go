@@ -441,6 +441,7 @@ func certificateFlags(o *certificateOptions) []cli.Flag {
 		cmdutil.SysSeedFlag(&o.sysSeed),
 		cmdutil.SSHConfigFlag(&o.Access),
 		localFlag(&o.Access),
+		cmdutil.IgnoreIncompleteFlag(&o.IgnoresIncomplete),
 	}
 }
 
@@ -461,6 +462,7 @@ func (o certificateOptions) runWithTimeout(
 	o.Dir = pki.Dir(cluster.PKI)
 	o.Access.Local = cluster.LocalDir
 	o.Log = cmdutil.NewAuditLog(a, o.Endpoints)
+	o.Live = a.OpenLiveAt
 	o.Rand = a.Rand
 
 	ctx, cancel := a.WithTimeout(ctx, certRolloutTimeout)

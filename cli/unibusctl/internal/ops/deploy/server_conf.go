@@ -83,6 +83,9 @@ func parseFiles(lines []string) map[string][]byte {
 	return files
 }
 
+// Files returns the files that the node had when they were read.
+func (s *ServerConf) Files() nodeconf.ServerFiles { return s.onDisk }
+
 // LoadedNATSConf returns the text of the nats.conf that the server runs with.
 func (s *ServerConf) LoadedNATSConf() string { return nodeconf.CommonText(s.loadedNATSConf) }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
@@ -145,4 +146,22 @@ func (s *Staging) RecordUndoneNATSConf(ctx context.Context, lock remote.Lock, no
 		return nil
 	}
 	return s.MarkCurrent(ctx, lock, exceptNodes...)
+}
+
+// RecordRestoredNATSConf corrects the cluster's record of the applied configuration, after a staged edit of nats.conf
+// has failed, and the nodes have got the previous text back. It does nothing if the cluster has no record.
+func RecordRestoredNATSConf(ctx context.Context, c dialog.Console, o Options, lock remote.Lock, previous string) error {
+	d, err := newDeployment(c, o)
+	if err != nil {
+		return err
+	}
+	if err := d.readNodes(ctx); err != nil || d.record == nil {
+		return err
+	}
+
+	d.record = new(*d.record) // the nodes' records must stay as they were read
+	d.record.NATSConf = previous + "\n"
+	items := d.record.Items.WithNATSConf(d.record.NATSConf)
+	d.seen, _ = applied.ReadSeen(d.inventory.Path) // a corrupt seen file is left as it is
+	return d.amendRecord(ctx, lock, items, applied.Diff(d.record.Items, items))
 }

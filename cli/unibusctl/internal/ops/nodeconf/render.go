@@ -357,18 +357,27 @@ const NodeConf = "nats/node.conf"
 func renderTemplates(c nodeConfig) []remote.File {
 	names := TemplateNames()
 	files := make([]remote.File, len(names))
-	digest := sha256.New()
+	bodies := map[string]string{}
 	for i, name := range names {
 		body := renderTemplate(name, c)
 		files[i] = withGeneratedHeader(name, body)
-		if strings.HasPrefix(name, "nats/") && name != LocalConf {
-			fmt.Fprintf(digest, "%s %d\n%s", name, len(body), body)
-		}
+		bodies[name] = string(body)
 	}
 	// The digest can't cover itself, so it covers node.conf with an empty digest. Render that file again to include it.
-	c.Digest = hex.EncodeToString(digest.Sum(nil))
+	c.Digest = digestOf(bodies)
 	files[slices.Index(names, NodeConf)] = withGeneratedHeader(NodeConf, renderTemplate(NodeConf, c))
 	return files
+}
+
+// digestOf returns the digest of the nats-server files, except LocalConf, given their bodies by name.
+func digestOf(bodies map[string]string) string {
+	digest := sha256.New()
+	for _, name := range TemplateNames() {
+		if strings.HasPrefix(name, "nats/") && name != LocalConf {
+			fmt.Fprintf(digest, "%s %d\n%s", name, len(bodies[name]), bodies[name])
+		}
+	}
+	return hex.EncodeToString(digest.Sum(nil))
 }
 
 // TemplateNames returns the names of the rendered files, sorted.

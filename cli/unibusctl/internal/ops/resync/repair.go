@@ -57,8 +57,7 @@ func (r *nodeRepair) runOperation(ctx context.Context, action string, plan func(
 // checkMayRestart returns an error if a restart would make the server on h load a configuration that it must not. A
 // node of a single-machine cluster checks that itself, just before it stops.
 func (r *nodeRepair) checkMayRestart(ctx context.Context, h *remote.Host) error {
-	_, err := r.CheckServerConf(ctx, h)
-	return err
+	return r.CheckServerConf(ctx, h)
 }
 
 // verifySources returns an error if the nodes that the repair copies from have a corrupt replica of the named stream,

@@ -46,9 +46,8 @@ type certDeployer struct {
 	issuer pki.Issuer
 	hosts  []*remote.Host
 
-	noResult    bool
-	planned     certRunResult
-	editsByNode map[string][]string // the operator's edited files that a node's reload would load too
+	noResult bool
+	planned  certRunResult
 }
 
 // newCertDeployer returns a certDeployer for the inventory's nodes, which trusts the client CA in o.Dir.
@@ -152,14 +151,9 @@ func (d *certDeployer) planChange(
 		}
 	}
 
-	// A reload loads everything on the node's disk, not only the certificates.
-	d.editsByNode = map[string][]string{}
-	for i, h := range d.hosts {
-		if d.planned.Nodes[i].Reload {
-			if d.editsByNode[h.Name], err = d.CheckServerConf(ctx, h); err != nil {
-				return plan, err
-			}
-		}
+	renewal, err := d.planRollout(ctx)
+	if err != nil {
+		return plan, err
 	}
 
 	if run.Stage != "" && len(plan.Changes) > 0 {
@@ -180,45 +174,79 @@ func (d *certDeployer) planChange(
 			if err := d.replaceExpired(ctx, lock, states); err != nil {
 				return err
 			}
+			if renewal, err = d.planRemainder(ctx); err != nil {
+				return err
+			}
 		}
-		return d.deployAndReport(ctx, lock, run)
+		return d.deployAndReport(ctx, lock, renewal, run)
 	}
 	return plan, nil
 }
 
-// replaceExpired installs new certificates on the nodes after the old ones have expired, and waits until all nodes are
-// ready. No client trusts these nodes, so it skips the usual health checks, and reloads the servers over ssh instead of
-// NATS. That kind of reload doesn't close connections either.
-func (d *certDeployer) replaceExpired(ctx context.Context, lock remote.Lock, states []*pki.State) error {
-	backupID := remote.BackupID(d.Now())
+// planRollout returns the rollout that gives each node its planned files. A reload loads everything on a node's disk, not
+// only the certificates, so it fails if a server must not load that.
+func (d *certDeployer) planRollout(ctx context.Context) (r *presetRun, err error) {
+	p := &preset{gate: allReady, usesSSH: d.Access.Local == "", stoppedAt: stoppedRenewalAt}
+	all := make([]NodeFacts, len(d.hosts))
 	for i, h := range d.hosts {
-		changes, err := d.diffFiles(ctx, h)
-		if err == nil && len(changes) == 0 && !states[i].Expired(d.Now()) {
-			continue // this node is up to date
-		}
-		if err == nil && len(changes) > 0 {
-			if err = lock.On(h).Send(ctx, changes); err == nil {
-				_, err = lock.On(h).InstallChanges(ctx, "renew", changes, backupID) // "renew": a rollback skips this backup unless asked for it
+		step := Step{Node: h.Name, Reload: d.planned.Nodes[i].Reload, installsOwnFiles: true}
+		p.steps = append(p.steps, step)
+		all[i].Host = h
+		if step.Reload {
+			if all[i], err = d.examineStaged(ctx, h); err != nil {
+				return nil, err
 			}
-		}
-		if err != nil {
-			return err
-		}
-
-		if h.IsLocal() {
-			d.Infof("%s: its certificates have expired, and new ones are in place: reload its nats-server now (SIGHUP)", h.Name)
-			continue
-		}
-		d.Infof("%s: its certificates have expired: reloading with new ones", h.Name)
-
-		// The server couldn't be asked whether it has loaded the operator's files, so the load doesn't count as routine.
-		// Its node can't become ready until another one has new certificates too.
-		load := &sshLoad{HealthGate: d.HealthGate, host: h, lock: lock, skipsReadiness: true}
-		if err := load.run(ctx); err != nil {
-			return stoppedRenewalAt(h.Name, load.failure(ctx, err))
 		}
 	}
 
+	if r, err = planPreset(ctx, d.HealthGate, all, p); err != nil {
+		return nil, err
+	}
+	return r, r.Refusal
+}
+
+// planRemainder returns the rollout for whatever still differs from the PKI directory, once that has been updated.
+func (d *certDeployer) planRemainder(ctx context.Context) (*presetRun, error) {
+	states, err := d.readStates(ctx)
+	if err != nil {
+		return nil, err
+	}
+	d.planned.Nodes = d.planNodes(states, func(int, *pki.State) []string { return nil })
+	return d.planRollout(ctx)
+}
+
+// replaceExpired installs new certificates on the nodes after the old ones have expired, and waits until all nodes are
+// ready. No client trusts these nodes, so it skips the usual health checks.
+func (d *certDeployer) replaceExpired(ctx context.Context, lock remote.Lock, states []*pki.State) error {
+	backupID := remote.BackupID(d.Now())
+	p := &preset{gate: noGate, usesSSH: true, stoppedAt: stoppedRenewalAt}
+	var all []NodeFacts
+	for i, h := range d.hosts {
+		all = append(all, NodeFacts{Host: h})
+		if len(d.planned.Nodes[i].Files) > 0 || states[i].Expired(d.Now()) {
+			// A node can't become ready until another one has new certificates too.
+			p.steps = append(p.steps, Step{Node: h.Name, Reload: !h.IsLocal(), installsOwnFiles: true, isDown: true})
+		}
+	}
+
+	r, err := planPreset(ctx, d.HealthGate, all, p)
+	if err != nil {
+		return err
+	}
+	p.around = func(ctx context.Context, s Step, do func() error) error {
+		if _, err := d.installFiles(ctx, lock, r.hostOf(s), backupID); err != nil {
+			return err
+		}
+		if s.Reload {
+			d.Infof("%s: its certificates have expired: reloading with new ones", s.Node)
+		} else {
+			d.Infof("%s: its certificates have expired, and new ones are in place: reload its nats-server now (SIGHUP)", s.Node)
+		}
+		return do()
+	}
+	if err := r.run(ctx, lock); err != nil {
+		return err
+	}
 	return pollUntilOK(ctx, defaultStallTimeout, d.endpoints.AllReady)
 }
 
@@ -403,33 +431,38 @@ func (d *certDeployer) print(run certRunResult) error {
 
 // deployAndReport copies the PKI directory to the nodes, and prints the result even if a node fails. It also counts how
 // many routes between the servers were dropped in the process.
-func (d *certDeployer) deployAndReport(ctx context.Context, lock remote.Lock, run certRunResult) error {
+func (d *certDeployer) deployAndReport(ctx context.Context, lock remote.Lock, r *presetRun, run certRunResult) error {
 	before, err := d.routes(ctx)
 	if err != nil {
 		return err
 	}
 	run.Routes = len(before)
 
-	run.Nodes, err = d.updateNodes(ctx, lock)
+	run.Nodes, err = d.updateNodes(ctx, lock, r)
 	if err == nil {
-		var after map[sys.Route]bool
-		if after, err = d.routes(ctx); err == nil {
-			for route := range before {
-				if !after[route] {
-					run.RoutesDropped++
-				}
-			}
-		}
+		run.RoutesDropped, err = d.countDroppedRoutes(ctx, before)
 	}
-
 	run.Done = err == nil
-	if printErr := d.print(run); printErr != nil && err == nil {
-		err = printErr
+	if err := cmp.Or(err, d.print(run)); err != nil { // prints in either case
+		return err
 	}
-	if err == nil && !d.Invoked().JSON {
+	if !d.Invoked().JSON {
 		d.Infof("%d routes between the servers, %d of them dropped", run.Routes, run.RoutesDropped)
 	}
-	return err
+	return nil
+}
+
+func (d *certDeployer) countDroppedRoutes(ctx context.Context, before map[sys.Route]bool) (dropped int, err error) {
+	after, err := d.routes(ctx)
+	if err != nil {
+		return 0, err
+	}
+	for route := range before {
+		if !after[route] {
+			dropped++
+		}
+	}
+	return dropped, nil
 }
 
 // routes returns the set of route connections that currently exist between the servers.
@@ -442,87 +475,71 @@ func (d *certDeployer) routes(ctx context.Context) (map[sys.Route]bool, error) {
 	return sys.Routes(ctx, nc, len(d.hosts))
 }
 
-// updateNodes updates the nodes one at a time, and waits until each uses the files from the PKI directory. It stops at
-// the first node that fails. Running the command again continues there, because it compares the nodes with the PKI
-// directory again.
-func (d *certDeployer) updateNodes(ctx context.Context, lock remote.Lock) ([]nodeCertResult, error) {
+// updateNodes runs the rollout, and returns a result for each node that it has reached. Running the command again
+// continues where it stopped, because it compares the nodes with the PKI directory again.
+func (d *certDeployer) updateNodes(ctx context.Context, lock remote.Lock, r *presetRun) (results []nodeCertResult, err error) {
 	backupID := remote.BackupID(d.Now())
-	var results []nodeCertResult
-	for _, h := range d.hosts {
-		result, err := d.updateNode(ctx, lock, h, backupID)
-		results = append(results, result)
-		if err != nil {
-			return results, stoppedRenewalAt(h.Name, err)
+	r.facts.preset.around = func(ctx context.Context, s Step, reload func() error) error {
+		if len(results) == len(d.hosts) { // a second round, for staged shares
+			return reload()
 		}
+		result, err := d.updateNode(ctx, lock, r.hostOf(s), backupID, reload)
+		result.Reload = s.Reload
+		if s.Reload && err == nil {
+			result.Clients, result.Dropped, result.ReconnectMS = r.reloaded.Clients, r.reloaded.Dropped, r.reloaded.ReconnectMS
+		}
+		results = append(results, result)
+		return err
 	}
-	return results, nil
+	err = r.run(ctx, lock)
+	return results, err
+}
+
+// updateNode installs the certificate files that differ on one node, calls reload, and waits until the node serves the
+// new certificates.
+func (d *certDeployer) updateNode(
+	ctx context.Context, lock remote.Lock, h *remote.Host, backupID string, reload func() error,
+) (result nodeCertResult, err error) {
+	result = nodeCertResult{Node: h.Name, Files: []string{}}
+	if err := d.endpoints.AllReady(ctx); err != nil {
+		return result, err
+	}
+	installed, err := d.installFiles(ctx, lock, h, backupID)
+	result.Files = append(result.Files, installed...)
+	if err != nil {
+		return result, err
+	}
+	if err := reload(); err != nil {
+		return result, err
+	}
+
+	certs, err := readDiskCerts(ctx, h)
+	if err != nil {
+		return result, err
+	}
+	err = d.waitForServedCerts(ctx, h, certs)
+	result.Done = err == nil
+	return result, err
+}
+
+// installFiles installs the files in which a node differs from the PKI directory, and returns their names. The old ones
+// are saved in the backup backupID.
+func (d *certDeployer) installFiles(ctx context.Context, lock remote.Lock, h *remote.Host, backupID string) ([]string, error) {
+	changes, err := d.diffFiles(ctx, h)
+	if err != nil || len(changes) == 0 {
+		return nil, err
+	}
+	if err := lock.On(h).Send(ctx, changes); err != nil {
+		return remote.Names(changes), err
+	}
+	_, err = lock.On(h).InstallChanges(ctx, "renew", changes, backupID) // "renew": a rollback skips this backup unless asked for it
+	return remote.Names(changes), err
 }
 
 // stoppedRenewalAt wraps err to say that a change of certificates stopped at node.
 func stoppedRenewalAt(node string, err error) error {
 	return bus.E(bus.CodeOf(err), "%s: %w; the remaining nodes were not changed", node, err).
 		WithHint("%s, then repeat the command", repairHint(node, err))
-}
-
-// updateNode installs the certificate files that differ on one node, reloads its server if it uses outdated ones, and
-// waits until the node serves the new ones. The old files are saved in the backup backupID. All nodes must be ready
-// before each change.
-func (d *certDeployer) updateNode(ctx context.Context, lock remote.Lock, h *remote.Host, backupID string) (nodeCertResult, error) {
-	result := nodeCertResult{Node: h.Name, Files: []string{}}
-	changes, err := d.diffFiles(ctx, h)
-	if err != nil {
-		return result, err
-	}
-	if len(changes) > 0 {
-		result.Files = remote.Names(changes)
-		if err := d.endpoints.AllReady(ctx); err != nil {
-			return result, err
-		}
-		if err := lock.On(h).Send(ctx, changes); err != nil {
-			return result, err
-		}
-		if _, err := lock.On(h).InstallChanges(ctx, "renew", changes, backupID); err != nil { // "renew": a rollback skips this backup unless asked for it
-			return result, err
-		}
-	}
-
-	certs, err := readCertState(ctx, d.inventory, h)
-	if err != nil {
-		return result, err
-	}
-	if certs.StaleServerCerts() != "" {
-		result.Reload = true
-		d.Infof("%s: reloading nats-server, so that it uses the new certificates", h.Name)
-		if err := d.endpoints.AllReady(ctx); err != nil {
-			return result, err
-		}
-		reloaded, err := d.reload(ctx, lock, h)
-		if err != nil {
-			return result, err
-		}
-		result.Clients = reloaded.Clients
-		result.Dropped = reloaded.Dropped
-		result.ReconnectMS = reloaded.ReconnectMS
-	}
-
-	if err := d.waitForServedCerts(ctx, h, certs); err != nil {
-		return result, err
-	}
-	result.Done = true
-	return result, nil
-}
-
-// reload makes a node's server load its new certificates. It asks over NATS, which also works for nodes in a local
-// directory. If the server loads an edited file too, a failure names that file and quotes the server's log.
-func (d *certDeployer) reload(ctx context.Context, lock remote.Lock, h *remote.Host) (reloadResult, error) {
-	load := d.newSSHLoad(h, lock, d.editsByNode[h.Name])
-	if !load.isRoutine {
-		if err := load.noteStart(ctx); err != nil {
-			return reloadResult{}, err
-		}
-	}
-	result, err := reloadServer(ctx, d.Console, d.endpoints, h.Name)
-	return result, load.failure(ctx, err)
 }
 
 // waitForServedCerts waits until the node's ports use the certificates that are on its disk, and all nodes are ready.

@@ -86,7 +86,8 @@ type Facts struct {
 	KeptAccess        []bus.AppAccount // added accounts to which stored access may apply
 	InstalledAccounts []bus.AppAccount // the accounts on the nodes' disks; needed only if no quorum runs
 
-	restartsForSettings bool // see ApplyOptions
+	restartsForSettings bool    // see ApplyOptions
+	preset              *preset // if set, it replaces the planner's steps
 
 	// examineJoin, if set, describes the host that joins the cluster, or returns nil. It needs to know which nodes are ready.
 	examineJoin func(context.Context, []NodeFacts) (*joinFacts, error)

@@ -26,6 +26,8 @@ type Rollout struct {
 	driver Driver
 	facts  clusterFacts
 
+	reloaded reloadResult // of a preset's latest reload
+
 	hasPassedDoctor bool // the doctor checks passed after the previous node loaded the edited nats.conf
 }
 
@@ -50,7 +52,11 @@ func plan(ctx context.Context, g *HealthGate, driver Driver) (r *Rollout, err er
 
 	r.Plan, err = makePlan(r.facts)
 	r.Refusal = cmp.Or(r.facts.Refusal, err)
-	if r.Refusal == nil {
+	switch {
+	case r.Refusal != nil:
+	case r.facts.preset != nil:
+		r.Refusal = r.checkStagedAccounts(ctx)
+	default:
 		r.Refusal = r.checkNewAccounts(ctx)
 	}
 	return r, nil
@@ -75,6 +81,9 @@ func (r *Rollout) Run(ctx context.Context) error {
 	}
 	if err := r.runRounds(ctx, steps, withheld); err != nil {
 		return err
+	}
+	if r.facts.preset != nil { // it has installed nothing, and has no second pass for nats.conf
+		return nil
 	}
 
 	r.reportAccounts(ctx)
@@ -118,7 +127,7 @@ func (r *Rollout) runRound(ctx context.Context, steps []Step) error {
 	}
 
 	// Reloads come first. They take only seconds, so the servers' configurations differ only briefly.
-	if err := r.forEach(ctx, steps, func(s Step) bool { return s.Reload }, r.reload); err != nil {
+	if err := r.forEach(ctx, steps, func(s Step) bool { return s.Reload || s.installsOwnFiles }, r.reload); err != nil {
 		return err
 	}
 	if err := r.closeOutdatedLinks(ctx, steps); err != nil {
@@ -143,11 +152,18 @@ func (r *Rollout) forEach(ctx context.Context, steps []Step, isSelected func(Ste
 		if !isSelected(s) {
 			continue
 		}
-		if err := do(ctx, s); err != nil {
+		if err := r.runStep(ctx, s, do); err != nil {
 			return r.stoppedAt(s.Node, err)
 		}
 	}
 	return nil
+}
+
+func (r *Rollout) runStep(ctx context.Context, s Step, do func(context.Context, Step) error) error {
+	if p := r.facts.preset; p != nil {
+		return p.around(ctx, s, func() error { return do(ctx, s) })
+	}
+	return do(ctx, s)
 }
 
 // reviveServers restarts the servers that a bad configuration file has stopped.
@@ -177,6 +193,9 @@ func (r *Rollout) hostOf(s Step) *remote.Host { return r.facts.node(s.Node).Host
 func (r *Rollout) stoppedAt(node string, err error) error {
 	if _, isRollback := errors.AsType[*RolledBack](err); isRollback {
 		return &clierr.OutcomeError{Err: err}
+	}
+	if p := r.facts.preset; p != nil {
+		return p.stoppedAt(node, err)
 	}
 	return &clierr.OutcomeError{Err: bus.E(cmp.Or(bus.CodeOf(err), bus.Unavailable), "the change stopped at %s, "+
 		"and has not been applied to all nodes: %w", node, err).

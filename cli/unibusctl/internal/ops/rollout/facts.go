@@ -25,6 +25,8 @@ type clusterFacts struct {
 	members  []string // the nodes that the servers count as members; nil if they can't tell
 	accounts bus.AppAccountList
 	sites    []string // the names of the remote sites
+
+	accountsErr error // why accounts is unknown; only a preset is planned without it
 }
 
 func (f clusterFacts) node(name string) NodeFacts {
@@ -43,6 +45,11 @@ func (r *Rollout) gatherFacts(ctx context.Context) (facts clusterFacts, err erro
 	if facts.Facts, err = r.driver.Facts(ctx); err != nil {
 		return facts, err
 	}
+	if facts.preset != nil {
+		facts.accounts, facts.accountsErr = r.SurveyAccounts(ctx)
+		return facts, nil
+	}
+
 	if facts.Nodes, err = nodes.MapConcurrently(facts.Nodes, func(n NodeFacts) (NodeFacts, error) { return r.examineServer(ctx, n), nil }); err != nil {
 		return facts, err
 	}

@@ -39,8 +39,6 @@ type HealthGate struct {
 
 	timeoutText string // if set, the start of the error message after a timeout
 	readdressed string // the node that may present a certificate for its old address until it restarts
-
-	hasNotedPacing bool // a rollout mentions connection pacing once, rather than for each node
 }
 
 // NewHealthGate reads the inventory, and returns a HealthGate for its nodes.
@@ -324,11 +322,25 @@ func (g *HealthGate) HealthOf(ctx context.Context, node string) (nodes.Health, e
 	if err != nil {
 		return nodes.Health{}, err
 	}
+	if !g.knowsAddresses() {
+		i := slices.IndexFunc(health, func(h nodes.Health) bool { return h.Node == node })
+		if i < 0 {
+			return nodes.Health{}, bus.E(bus.Unavailable, "node %s does not answer", node)
+		}
+		return health[i], nil
+	}
 	return health[slices.IndexFunc(g.inventory.Nodes, func(n inventory.Node) bool { return n.Name == node })], nil
 }
 
 // whyNotReady returns the reason why the node's /healthz isn't ready, or "" if it is.
 func (g *HealthGate) whyNotReady(ctx context.Context, h *remote.Host) string {
+	if !g.knowsAddresses() {
+		if err := g.endpoints.AllReady(ctx); err != nil {
+			return err.Error()
+		}
+		return ""
+	}
+
 	reach := g.endpoints
 	reach.API = []string{h.APIURL()}
 	health, err := reach.Health(ctx)
@@ -351,4 +363,15 @@ func (g *HealthGate) waitUntilReady(ctx context.Context, h *remote.Host) string 
 			return why
 		}
 	}
+}
+
+// knowsAddresses reports whether the inventory has more than the nodes' names. "cluster reload" needs no inventory file.
+func (g *HealthGate) knowsAddresses() bool { return g.inventory.Nodes[0].Public != "" }
+
+// varzOf returns the VARZ of a node's server, over a new connection.
+func (g *HealthGate) varzOf(ctx context.Context, h *remote.Host) (sys.Varz, error) {
+	if !g.knowsAddresses() {
+		return natsServices{g.endpoints}.varz(ctx, h.Name)
+	}
+	return g.endpoints.VarzOf(ctx, h.Node)
 }

@@ -158,7 +158,9 @@ func (r *Rollout) waitForDoctor(ctx context.Context) error {
 // had it.
 func (r *Rollout) nodesWithEdit() (names []string) {
 	for _, s := range r.Plan.Steps {
-		if hadEdit := !s.TriesSettings && !s.loadsNATSConf; hadEdit || slices.Contains(r.Survivors, s.Node) {
+		isKnown := r.facts.preset == nil || s.loadsServerFiles() // a preset examines only those nodes
+		hadEdit := isKnown && !s.TriesSettings && !s.loadsNATSConf
+		if hadEdit || slices.Contains(r.Survivors, s.Node) {
 			names = append(names, s.Node)
 		}
 	}

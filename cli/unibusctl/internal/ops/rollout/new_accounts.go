@@ -77,3 +77,20 @@ func (r *Rollout) checkNewAccounts(ctx context.Context) error {
 	r.checkedAccounts = r.inventory.AccountNames()
 	return nil
 }
+
+// checkAccountsOn returns an error unless the configuration on node h's disk keeps every account that has streams, and
+// adds none that old credentials would open.
+func (g *HealthGate) checkAccountsOn(ctx context.Context, h *remote.Host, running bus.AppAccountList) error {
+	if err := checkAccountsKept(ctx, h, running); err != nil {
+		return err
+	}
+	return g.checkNewAccountsOn(ctx, h, running)
+}
+
+// checkReloadOn is like checkAccountsOn, and also checks the shares, whose order matters for a reload.
+func (g *HealthGate) checkReloadOn(ctx context.Context, h *remote.Host, running bus.AppAccountList) error {
+	if err := g.checkAccountsOn(ctx, h, running); err != nil {
+		return err
+	}
+	return checkShareOrderOn(ctx, h, running)
+}

@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"strings"
@@ -18,7 +19,7 @@ import (
 // command that continues.
 func TestStoppedRolloutGivesResumeCommand(t *testing.T) {
 	reason := bus.E(bus.Unavailable, "cannot continue: n2 is not ready")
-	err := withResumeHint(reason, "n2", "restart", Options{Inventory: "nodes.env", Endpoints: nodes.Reach{SysSeed: "sys.nk"}})
+	err := withResumeHint(reason, "n2", "n2", "restart", Options{Inventory: "nodes.env", Endpoints: nodes.Reach{SysSeed: "sys.nk"}})
 	var e *bus.Error
 	if !errors.As(err, &e) || clierr.ExitCode(err) != clierr.ExitUnavailable ||
 		!strings.Contains(err.Error(), "n2 is not ready") ||
@@ -27,34 +28,20 @@ func TestStoppedRolloutGivesResumeCommand(t *testing.T) {
 	}
 }
 
-// A rollout stops at the node that fails, skips nodes that are current, and
-// reports the finished ones.
+// A rollout stops at the node that fails, and skips nodes that are current.
 func TestRolloutStopsAtTheFirst(t *testing.T) {
-	rolled := []nodeRolloutResult{
-		{Node: "n1", Units: []string{"unibus-nats"}},
-		{Node: "n2"},
-		{Node: "n3", Units: []string{"unibus-nats"}},
-		{Node: "n4", Units: []string{"unibus-nats"}},
-	}
+	restart := []string{ServerUnit}
+	steps := []Step{{Node: "n1", Restart: restart}, {Node: "n2"}, {Node: "n3", Restart: restart}, {Node: "n4", Restart: restart}}
 	var touched []string
-	err := rollSequentially(rolled, func(i int) error {
-		touched = append(touched, rolled[i].Node)
-		if rolled[i].Node == "n3" {
+	err := new(Rollout).forEach(t.Context(), steps, Step.needsGate, func(_ context.Context, s Step) error {
+		touched = append(touched, s.Node)
+		if s.Node == "n3" {
 			return bus.E(bus.Unavailable, "cannot continue")
 		}
 		return nil
 	})
-	if bus.CodeOf(err) != bus.Unavailable || !slices.Equal(touched, []string{"n1", "n3"}) {
+	if bus.CodeOf(err) != bus.Unavailable || !slices.Equal(touched, []string{"n1", "n3"}) || !strings.Contains(err.Error(), "stopped at n3") {
 		t.Errorf("touched %q: %v", touched, err)
-	}
-	var done []string
-	for _, r := range rolled {
-		if r.Done {
-			done = append(done, r.Node)
-		}
-	}
-	if !slices.Equal(done, []string{"n1"}) {
-		t.Errorf("done %q", done)
 	}
 }
 

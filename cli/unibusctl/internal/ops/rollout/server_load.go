@@ -43,6 +43,7 @@ type serverLoad struct {
 	restart []string // the units to restart; empty for a reload
 
 	edits          []string // the operator's files that the server loads for the first time
+	hasUnseenFiles bool     // the server's files couldn't be read, so any of them may be edited
 	isRoutine      bool     // only generated files have changed, so there is no survivalPeriod
 	skipsReadiness bool     // check only the server, because its node was out of service, or the caller waits for it
 
@@ -50,16 +51,21 @@ type serverLoad struct {
 	before    Process // the server when the load began
 	processID string  // of the server process that must survive
 	loading   Loading
+
+	servingSince time.Time // when confirm first found the node serving, without an interruption since
 }
 
 // newLoad returns the load for a step, which restarts the given units, or reloads the server if there are none.
 func (r *Rollout) newLoad(s Step, restart []string) *serverLoad {
-	return &serverLoad{Rollout: r, host: r.hostOf(s), restart: restart, edits: s.edits(), isRoutine: len(s.edits()) == 0}
+	load := &serverLoad{Rollout: r, host: r.hostOf(s), restart: restart, edits: s.edits()}
+	load.hasUnseenFiles = s.loadsUnseenFiles && load.isReload()
+	load.isRoutine = len(load.edits) == 0 && !load.hasUnseenFiles
+	return load
 }
 
-// affectsServer reports whether the load reloads or restarts nats-server, and not only other services.
-func (l *serverLoad) affectsServer() bool {
-	return l.isReload() || slices.Contains(l.restart, ServerUnit)
+// mayStopServer reports whether the load restarts nats-server, or reloads it with a file that could stop it.
+func (l *serverLoad) mayStopServer() bool {
+	return slices.Contains(l.restart, ServerUnit) || (l.isReload() && !l.isRoutine)
 }
 
 // pollInterval returns the pause between two checks of confirm. A routine reload usually takes milliseconds.
@@ -83,6 +89,9 @@ func (l *serverLoad) begin(ctx context.Context) (err error) {
 		l.Infof("%s: reload", node)
 		l.processID = l.before.ID
 		l.loading, err = l.driver.Reload(ctx, node)
+		if isUnchanged := l.loading.Digest == configDigest(l.facts.node(node).Running); err == nil && l.hasUnseenFiles && isUnchanged {
+			l.isRoutine = true
+		}
 		return err
 	}
 
@@ -153,16 +162,16 @@ func (l *serverLoad) run(ctx context.Context) error {
 // a deadline.
 func (l *serverLoad) confirm(ctx context.Context) error {
 	began := l.Now()
-	var servingSince time.Time
+	l.servingSince = time.Time{}
 	for {
 		switch err := l.checkServing(ctx); {
 		case err == nil:
-			servingSince = cmp.Or(servingSince, l.Now())
-			if l.isRoutine || l.Now().Sub(servingSince) >= survivalPeriod {
+			l.servingSince = cmp.Or(l.servingSince, l.Now())
+			if l.isRoutine || l.Now().Sub(l.servingSince) >= survivalPeriod {
 				return nil
 			}
 		case l.Now().Sub(began) < l.gracePeriod(err):
-			servingSince = time.Time{} // start the survival period again
+			l.servingSince = time.Time{} // start the survival period again
 		default:
 			return err
 		}
@@ -194,7 +203,7 @@ func (l *serverLoad) checkServing(ctx context.Context) error {
 		return err
 	}
 
-	varz, err := l.endpoints.VarzOf(ctx, l.host.Node) // uses a new connection, so this also tests a login
+	varz, err := l.varzOf(ctx, l.host) // uses a new connection, so this also tests a login
 	if err != nil {
 		return fmt.Errorf("nats-server does not answer: %w", err)
 	}
@@ -227,6 +236,9 @@ func (l *serverLoad) failure(ctx context.Context, cause error) error {
 		return bus.E(bus.Conflict, "the reload was rejected on node %s: %w", node, &rejectedReload{cause, node}).
 			WithHint("undo the edit, or if the setting requires a restart, use unibusctl cluster apply")
 	}
+	if l.hasUnseenFiles {
+		return bus.E(cmp.Or(bus.CodeOf(cause), bus.Unavailable), "%w", cause)
+	}
 	if len(l.edits) == 0 {
 		return bus.E(bus.Unavailable, "%w", cause).WithHint("on %s: journalctl -u 'unibus-*'", node)
 	}
@@ -258,7 +270,8 @@ func (l *serverLoad) undo(ctx context.Context) error {
 		}
 	}
 
-	// Restart the server.
-	l.restart = []string{ServerUnit}
+	if l.isReload() {
+		l.restart = []string{ServerUnit}
+	}
 	return l.run(ctx)
 }

@@ -14,37 +14,53 @@ import (
 
 // reload makes a node's server load its new files, and waits until the node is ready again.
 func (r *Rollout) reload(ctx context.Context, s Step) error {
+	if !s.Reload { // the node's new files are only for services that poll them
+		return nil
+	}
+
 	load := r.newLoad(s, nil /* restart */)
 	load.skipsReadiness = s.isDown // don't wait for a node that was already down
+	if p := r.facts.preset; p != nil && p.gate == noGate {
+		return r.loadByReload(ctx, s, load)
+	}
+
+	if err := r.waitUntilSpareable(ctx, load); err != nil {
+		return err
+	}
+	if r.facts.preset != nil {
+		return r.reloadStaged(ctx, s, load)
+	}
 
 	// An application may have created streams in a removed account since the plan was made.
 	if r.hasChange(applied.Account, applied.Ends) {
-		if _, err := r.checkConfigOf(ctx, load.host, "reload"); err != nil {
+		running, err := r.SurveyAccounts(ctx)
+		if err != nil {
+			return err
+		}
+		if err := r.checkReloadOn(ctx, load.host, running); err != nil {
 			return err
 		}
 	}
-
-	// A reload of generated files doesn't take the node out of service.
-	if !load.isRoutine {
-		if err := r.waitUntilSpareable(ctx, load); err != nil {
-			return err
-		}
-	}
-	if s.loadsNATSConf {
-		return r.tryNATSConf(ctx, load)
-	}
-	if err := load.run(ctx); err != nil {
-		return load.failure(ctx, err)
+	if err := r.loadByReload(ctx, s, load); err != nil {
+		return err
 	}
 
 	// After a change of keys or CAs, run the full readiness check, because only that tests whether users can still log
 	// in. It can't pass while a node is down, so in that case it is enough that this node is ready.
 	isAnyDown := slices.ContainsFunc(r.Plan.Steps, func(other Step) bool { return other.isDown })
 	changesTrust := r.hasChange(applied.Key, applied.Alters) || r.hasChange(applied.CA, applied.Alters)
-	if changesTrust && !isAnyDown {
+	if changesTrust && !isAnyDown && !s.loadsNATSConf {
 		return r.WaitUntilHealthy(ctx, "" /* exceptNode */)
 	}
 	return nil
+}
+
+// loadByReload reloads a step's server, and returns the error for the operator if it doesn't survive that.
+func (r *Rollout) loadByReload(ctx context.Context, s Step, load *serverLoad) error {
+	if s.loadsNATSConf {
+		return r.tryNATSConf(ctx, load)
+	}
+	return load.failure(ctx, load.run(ctx))
 }
 
 // restart restarts the step's units once the other nodes are healthy, and waits until all are healthy again.
@@ -54,7 +70,11 @@ func (r *Rollout) restart(ctx context.Context, s Step) error {
 		return err
 	}
 	if s.restartsServer() { // applications may have created streams since the plan was made
-		if _, err := r.checkConfigOf(ctx, load.host, "restart"); err != nil {
+		running, err := r.SurveyAccounts(ctx)
+		if err != nil {
+			return err
+		}
+		if err := r.checkAccountsOn(ctx, load.host, running); err != nil {
 			return err
 		}
 	}
@@ -67,15 +87,15 @@ func (r *Rollout) restart(ctx context.Context, s Step) error {
 	if err := load.runRestart(ctx); err != nil {
 		return err
 	}
-	if err := r.waitAfterRestart(ctx, load); err != nil || !s.restartsServer() {
+	if err := r.waitUntilHealthyAfter(ctx, load); err != nil || !s.restartsServer() {
 		return err
 	}
 	return r.checkCertificatesLoaded(ctx, load.host)
 }
 
-// waitAfterRestart waits until all nodes are healthy. If the node that has just loaded an edit stays out of service, the
+// waitUntilHealthyAfter waits until all nodes are healthy. If the node that has just loaded an edit stays out of service, the
 // error names the edited file.
-func (r *Rollout) waitAfterRestart(ctx context.Context, load *serverLoad) error {
+func (r *Rollout) waitUntilHealthyAfter(ctx context.Context, load *serverLoad) error {
 	err := r.WaitUntilHealthy(ctx, "" /* exceptNode */)
 	if err != nil && !load.isRoutine && r.whyNotReady(ctx, load.host) != "" {
 		return load.failure(ctx, err)
@@ -83,28 +103,37 @@ func (r *Rollout) waitAfterRestart(ctx context.Context, load *serverLoad) error 
 	return err
 }
 
-// waitUntilSpareable waits until the cluster would survive the loss of the node that is about to restart, or to load an
-// edited file. Even a reload can stop the server, so the node must not have the only complete copy of a stream.
+// waitUntilSpareable waits until the cluster would survive the loss of the load's node. Even a reload can stop the
+// server if it loads an edited file, so the node must then not have the only complete copy of a stream.
 func (r *Rollout) waitUntilSpareable(ctx context.Context, load *serverLoad) error {
-	var err error
-	switch {
-	case !load.isReload():
-		err = r.WaitUntilHealthy(ctx, load.host.Name)
-	case !load.skipsReadiness: // otherwise this node is already out of service
-		err = r.waitUntilAllReady(ctx, load.edits[0]) // no more, because the edit may be the fix for whatever else is wrong
-	}
-	if err != nil || !load.affectsServer() {
+	if err := r.waitForOthers(ctx, load); err != nil {
 		return err
+	}
+	if !load.mayStopServer() {
+		return nil
 	}
 	return r.checkSafeToStop(ctx, load.host.Name)
 }
 
-// waitUntilAllReady waits until every node is ready, so that a server can load the edited file.
-func (r *Rollout) waitUntilAllReady(ctx context.Context, editedFile string) error {
+// waitForOthers waits until the nodes are as healthy as the load needs them to be.
+func (r *Rollout) waitForOthers(ctx context.Context, load *serverLoad) error {
+	p := r.facts.preset
+	switch {
+	case !load.isReload(), p != nil && p.gate == allHealthy:
+		return r.WaitUntilHealthy(ctx, load.host.Name)
+	case p != nil:
+		return pollUntilOK(ctx, recoveryTimeout, r.endpoints.AllReady)
+	case load.isRoutine: // a reload of generated files doesn't take the node out of service
+		return nil
+	case load.skipsReadiness: // the node is already out of service
+		return nil
+	}
+
+	// The nodes only need to be ready, because the edit may be the fix for whatever else is wrong.
 	for _, n := range r.facts.Nodes {
 		if why := r.waitUntilReady(ctx, n.Host); why != "" {
 			return bus.E(bus.Unavailable, "an edit of %s needs all nodes to be healthy, but node %s is not: %s",
-				editedFile, n.Host.Name, why).WithHint("unibusctl status")
+				load.edits[0], n.Host.Name, why).WithHint("unibusctl status")
 		}
 	}
 	return nil

@@ -155,7 +155,7 @@ func (r *replacement) plan(ctx context.Context) (operation.Plan, error) {
 	if err != nil {
 		return operation.Plan{}, err
 	}
-	if _, err := r.gate.CheckServerConf(ctx, r.survivor); err != nil { // the survivor restarts
+	if err := r.gate.CheckServerConf(ctx, r.survivor); err != nil { // the survivor restarts
 		return operation.Plan{}, err
 	}
 	r.result.Warnings = f.warnings()
