@@ -46,3 +46,8 @@ func TestFleetSurvivesBadLocalConf(t *testing.T) {
 	tier.Long(t, tier.Fleet)
 	cluster.Make(t, "fleet", "FLEET_SCENARIO=local-conf")
 }
+
+func TestFleetRolloutsMeetEveryFault(t *testing.T) {
+	tier.Long(t, tier.Fleet)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=rollouts")
+}

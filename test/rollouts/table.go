@@ -51,3 +51,16 @@ func LocalPaths() []Path {
 		row("cluster reload", Skipped, StopsAtOne, Rejected),
 	}
 }
+
+// BootedPaths returns the rows for three booted systems. Except for `cluster apply`, a bad nats.conf has been staged on
+// the nodes. test/fleet/rollouts.sh reads the rows from this source text, so keep each on one line.
+func BootedPaths() []Path {
+	return []Path{
+		row("cluster apply", RolledBack, StopsAtOne, Skipped),
+		row("cluster rollout reload", RolledBack, StopsAtOne, Rejected),
+		row("cluster rollout upgrade", RolledBack, StopsAtOne, Rejected),
+		row("cluster rollout restart", RolledBack, StopsAtOne, Rejected),
+		row("pki renew", RolledBack, StopsAtOne, Rejected),
+		row("cluster reload", StopsAtOne, StopsAtOne, Rejected),
+	}
+}
