@@ -349,8 +349,11 @@ func (s *teamSuite) checkOnlyAdmins(t *testing.T) {
 	c := inFront(t, page)
 	c.visit("accounts/shop//access", "Your access")
 	c.wantCount("#onboard, [id^=edit-]", 0)
-	for action, user := range map[string]string{"onboard": "helper", "edit-permissions": "bob"} {
-		if got := c.try(action, dict{"account": "shop", "user": user, "shown": "full", "permissions": dict{"mode": "subscribe-only"}}); got != string(bus.Forbidden) {
+	for action, about := range map[string]dict{
+		"onboard":          {"account": "shop", "user": "helper", "permissions": dict{"mode": "subscribe-only"}},
+		"edit-permissions": {"account": "shop", "user": "bob", "shown": "full", "permissions": dict{"mode": "subscribe-only"}},
+	} {
+		if got := c.try(action, about); got != string(bus.Forbidden) {
 			t.Errorf("a member tries %s: %s", action, got)
 		}
 	}

@@ -24,7 +24,7 @@ type accessComparison struct {
 }
 
 // previewGrant returns what grantAccount would do with the same request. It changes nothing.
-func previewGrant(ctx context.Context, s *server, in actionRequest) (any, error) {
+func previewGrant(ctx context.Context, s *server, in grantRequest) (any, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
@@ -36,7 +36,7 @@ func previewGrant(ctx context.Context, s *server, in actionRequest) (any, error)
 }
 
 // previewMember returns what adding a member to a room, or changing their role, would do. It changes nothing.
-func previewMember(ctx context.Context, s *server, in actionRequest) (any, error) {
+func previewMember(ctx context.Context, s *server, in membershipRequest) (any, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	return compareAccess(s.API.PreviewMember(ctx, in.Room, in.User, in.memberGrant(s.now())))

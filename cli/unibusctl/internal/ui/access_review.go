@@ -34,8 +34,14 @@ type timeLimit struct {
 	IsRenewable bool      `json:"renewable"` // the user can extend it by signing in with single sign-on
 }
 
+// reviewRequest asks who can do something in an account.
+type reviewRequest struct {
+	Account  bus.AppAccount      `json:"account"`
+	Question grantcheck.Question `json:"question"`
+}
+
 // reviewAccess answers the question in the request, like "unibusctl acl who-can". It changes nothing.
-func reviewAccess(ctx context.Context, s *server, in actionRequest) (any, error) {
+func reviewAccess(ctx context.Context, s *server, in reviewRequest) (any, error) {
 	ctx, cancel := context.WithTimeout(ctx, reviewTimeout)
 	defer cancel()
 	if err := validateQuestion(in.Question); err != nil {

@@ -45,7 +45,7 @@ func (s *server) loadStreamsAndAttention(
 
 // reloadParentPage reloads the stream or account that is shown beside a list of consumers, and stores it in
 // page.Beside. It reports whether both come from the same revision of the statistics.
-func (s *server) reloadParentPage(ctx context.Context, in actionRequest, page *consumerPage) (isConsistent bool, err error) {
+func (s *server) reloadParentPage(ctx context.Context, in consumerListRequest, page *consumerPage) (isConsistent bool, err error) {
 	if in.Stream != "" {
 		stream, err := s.loadStreamPage(ctx, in.Account, in.Stream)
 		page.Beside = stream

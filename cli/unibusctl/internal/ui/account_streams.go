@@ -141,10 +141,20 @@ type consumerPage struct {
 	revision string
 }
 
+// consumerListRequest selects one page of the consumers of a stream, or of a whole account if Stream is empty.
+type consumerListRequest struct {
+	Account  bus.AppAccount `json:"account"`
+	Stream   string         `json:"stream"`
+	Text     string         `json:"text"` // part of the name
+	Offset   int            `json:"offset"`
+	Order    *sortOrder     `json:"order"`    // nil: the worst first
+	Revision string         `json:"revision"` // of the account statistics that the page shows
+}
+
 // listConsumers returns one page of the consumers whose names contain in.Text. The browser shows the list beside a
 // stream or account, whose statistics it loaded at in.Revision. If they have changed since, the response also includes
 // that stream or account, so that the numbers agree.
-func listConsumers(ctx context.Context, s *server, in actionRequest) (any, error) {
+func listConsumers(ctx context.Context, s *server, in consumerListRequest) (any, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
@@ -160,7 +170,7 @@ func listConsumers(ctx context.Context, s *server, in actionRequest) (any, error
 
 // loadConsumerPage returns one page of the consumers that match the request, sorted by in.Order, or else with the most
 // serious problems first.
-func (s *server) loadConsumerPage(ctx context.Context, in actionRequest) (consumerPage, error) {
+func (s *server) loadConsumerPage(ctx context.Context, in consumerListRequest) (consumerPage, error) {
 	q := bus.AppFiguresQuery{Account: in.Account, Stream: in.Stream, Name: in.Text, Offset: max(0, in.Offset), Limit: consumersPerPage}
 	if in.Order != nil {
 		return s.loadSortedConsumers(ctx, q, *in.Order)

@@ -19,9 +19,9 @@ type explainedChange struct {
 
 // accessChangeWithNotes wraps a web UI action that changes one user's access. It adds notes to the result that explain
 // the consequences, such as "this login token that the user created still works".
-func accessChangeWithNotes(action func(context.Context, *server, actionRequest) (bus.Change, error)) actionFunc {
-	return accessChange(func(ctx context.Context, s *server, in actionRequest) (explainedChange, error) {
-		change, err := action(ctx, s, in)
+func accessChangeWithNotes[In any](handle handler[In, bus.Change]) action {
+	return accessChange(func(ctx context.Context, s *server, in In) (explainedChange, error) {
+		change, err := handle(ctx, s, in)
 
 		undecided := bus.CountSecrets(offboard.UndecidedAfter(change))
 
@@ -48,7 +48,7 @@ func accessChangeWithNotes(action func(context.Context, *server, actionRequest) 
 
 // previewRevoke describes what would happen if a user were revoked, or only their grant if the request names an
 // account. It changes nothing.
-func previewRevoke(ctx context.Context, s *server, in actionRequest) (any, error) {
+func previewRevoke(ctx context.Context, s *server, in accountUserRequest) (any, error) {
 	current, err := s.API.UserAccess(ctx, in.User)
 	if err != nil {
 		return nil, err

@@ -146,8 +146,15 @@ func listHosts(users []bus.UserInfo, open bus.ConnectionList, lastSeen map[strin
 	return hosts
 }
 
+// fleetInviteRequest describes a reusable invite for a fleet of hosts.
+type fleetInviteRequest struct {
+	Rooms    []bus.InvitedRoom `json:"rooms"`
+	Hours    int               `json:"for"` // how long the invite can be used
+	Reusable bus.InviteReuse   `json:"reusable"`
+}
+
 // createFleetInvite creates a reusable invite, and returns the command that each host runs.
-func createFleetInvite(ctx context.Context, s *server, in actionRequest) (any, error) {
+func createFleetInvite(ctx context.Context, s *server, in fleetInviteRequest) (any, error) {
 	defer s.accessChanged.notify()
 	invite, err := s.API.CreateInvite(ctx, bus.NewInvite{
 		Role: bus.Member, Rooms: in.Rooms, TTL: time.Duration(in.Hours) * time.Hour, Reusable: &in.Reusable,
@@ -180,9 +187,16 @@ func (s *server) loadConnections(ctx context.Context) (bus.ConnectionList, error
 	return list, err
 }
 
+// connectionRequest names one connection of a user.
+type connectionRequest struct {
+	User string `json:"user"`
+	Node string `json:"node"`
+	CID  uint64 `json:"cid"`
+}
+
 // closeConnection closes exactly one connection. Without a node and connection ID, the API would close all of the
 // user's.
-func closeConnection(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
+func closeConnection(ctx context.Context, s *server, in connectionRequest) (bus.Change, error) {
 	if in.Node == "" || in.CID == 0 {
 		return bus.Change{}, bus.E(bus.Invalid, "the node and the ID of the connection are required")
 	}

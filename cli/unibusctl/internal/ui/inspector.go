@@ -202,9 +202,16 @@ func (in *inspector) isCurrent() bool {
 	return len(recent) > 0 && recent[len(recent)-1].Seq <= in.lastValueSeq
 }
 
+// publishRequest is a message for one topic of a room.
+type publishRequest struct {
+	Room  bus.RoomID `json:"room"`
+	Topic string     `json:"topic"`
+	Text  string     `json:"text"`
+}
+
 // publishOnTopic publishes the request's text on a topic in a room. It gives up after requestTimeout, because a person
 // is waiting.
-func publishOnTopic(ctx context.Context, s *server, in actionRequest) (any, error) {
+func publishOnTopic(ctx context.Context, s *server, in publishRequest) (any, error) {
 	topic, err := bus.ParseTopic(in.Topic)
 	if err != nil {
 		return nil, err

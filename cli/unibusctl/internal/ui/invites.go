@@ -8,9 +8,21 @@ import (
 	"unibus.internal/bus"
 )
 
+// inviteRequest describes an invite that works once.
+type inviteRequest struct {
+	Handle         bus.Handle        `json:"handle"`
+	Role           bus.Role          `json:"role"`
+	Rooms          []bus.InvitedRoom `json:"rooms"`
+	Accounts       []bus.AppAccount  `json:"accounts"`    // that the invite grants
+	Permissions    *permissionsForm  `json:"permissions"` // in each of the accounts
+	DefaultAccount bus.AppAccount    `json:"default_account"`
+	ValidHours     int               `json:"valid_for"` // how long the invite can be used
+	expiryForm
+}
+
 // createInvite creates an invite that works once, like "unibusctl invite create". It returns the command that the new
 // user runs, which the browser receives only in this response.
-func createInvite(ctx context.Context, s *server, in actionRequest) (any, error) {
+func createInvite(ctx context.Context, s *server, in inviteRequest) (any, error) {
 	request, err := in.newInvite()
 	if err != nil {
 		return nil, err
@@ -26,9 +38,9 @@ func createInvite(ctx context.Context, s *server, in actionRequest) (any, error)
 }
 
 // newInvite returns the invite that the request describes. Unlike the command, it has no default permissions.
-func (r actionRequest) newInvite() (bus.NewInvite, error) {
+func (r inviteRequest) newInvite() (bus.NewInvite, error) {
 	invite := bus.NewInvite{
-		Role: bus.Role(r.Role), Handle: r.Handle, Rooms: r.Rooms, DefaultAccount: r.DefaultAccount,
+		Role: r.Role, Handle: r.Handle, Rooms: r.Rooms, DefaultAccount: r.DefaultAccount,
 		TTL: time.Duration(r.ValidHours) * time.Hour, Access: time.Duration(r.Hours) * time.Hour, Until: r.Until,
 	}
 	if len(r.Accounts) == 0 {

@@ -22,9 +22,18 @@ type onboardedService struct {
 	IsConfirmed bool       `json:"confirmed"`
 }
 
+// onboardRequest describes a new service, with its access and its login token.
+type onboardRequest struct {
+	Account     bus.AppAccount   `json:"account"`
+	User        string           `json:"user"` // the service's username
+	Permissions *permissionsForm `json:"permissions"`
+	Hours       int              `json:"for"` // the token's lifetime
+	Permanent   bool             `json:"permanent"`
+}
+
 // onboardService adds a machine user with access to one account and creates its token, like "unibusctl token create
 // MACHINE". It returns what the service needs to connect.
-func onboardService(ctx context.Context, s *server, in actionRequest) (service onboardedService, err error) {
+func onboardService(ctx context.Context, s *server, in onboardRequest) (service onboardedService, err error) {
 	// The steps are separate changes, so check everything possible before the first one takes the username.
 	permissions, err := in.Permissions.parse()
 	if err != nil {

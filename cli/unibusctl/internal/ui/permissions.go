@@ -92,8 +92,14 @@ func (f *permissionsForm) parse() (permissions bus.AccountRights, err error) {
 	return permissions, permissions.Validate()
 }
 
+// permissionsRequest holds permissions that are chosen but not yet granted.
+type permissionsRequest struct {
+	User        string           `json:"user"`
+	Permissions *permissionsForm `json:"permissions"`
+}
+
 // previewPermissions describes what the permissions form would allow a new user. It doesn't contact the cluster.
-func previewPermissions(_ context.Context, _ *server, in actionRequest) (any, error) {
+func previewPermissions(_ context.Context, _ *server, in permissionsRequest) (any, error) {
 	permissions, err := in.Permissions.parse()
 	if err != nil {
 		return nil, err
@@ -124,11 +130,17 @@ type editedGrant struct {
 	Grant *grantRow `json:"grant"` // nil if it couldn't be read after the change
 }
 
+// editPermissionsRequest changes a grant, unless somebody else has changed it since the form was opened.
+type editPermissionsRequest struct {
+	grantRequest
+	Shown string `json:"shown"` // summary of the permissions that the form started from
+}
+
 // editPermissions replaces the permissions of an existing grant. It keeps the connection limit, and the expiry unless
 // the request sets one. It first checks that the grant is still the one that the form showed, so that a form that was
 // left open doesn't undo another admin's change.
-func editPermissions(ctx context.Context, s *server, in actionRequest) (edited editedGrant, err error) {
-	change, err := s.requestedGrant(ctx, in)
+func editPermissions(ctx context.Context, s *server, in editPermissionsRequest) (edited editedGrant, err error) {
+	change, err := s.requestedGrant(ctx, in.grantRequest)
 	if err != nil {
 		return edited, err
 	}

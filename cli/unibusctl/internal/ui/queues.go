@@ -178,10 +178,17 @@ func (s *server) loadQueuePage(ctx context.Context, route string) (any, error) {
 	return page, err
 }
 
+// payloadsRequest names dead letters of a queue.
+type payloadsRequest struct {
+	Room  bus.RoomID `json:"room"`
+	Queue string     `json:"queue"`
+	Jobs  []uint64   `json:"jobs"`
+}
+
 // readPayloads returns the payloads of a queue's dead letters, as far as the room still has them. in.Jobs lists their
 // sequence numbers in ascending order. It reads them through the API, because the room's subscription may still be busy
 // with thousands of unread jobs.
-func readPayloads(ctx context.Context, s *server, in actionRequest) (any, error) {
+func readPayloads(ctx context.Context, s *server, in payloadsRequest) (any, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
@@ -218,8 +225,18 @@ func messageOf(stored bus.StoredMessage) client.Message {
 // repairTimeout limits a queue action. Retrying all dead letters takes many requests.
 const repairTimeout = 10 * time.Minute
 
+// queueRepairRequest asks for a change to a queue, or to some of its dead letters.
+type queueRepairRequest struct {
+	Room    bus.RoomID `json:"room"`
+	Queue   string     `json:"queue"`
+	Change  string     `json:"change"` // see repairQueue
+	Jobs    []uint64   `json:"jobs"`
+	All     bool       `json:"all"`
+	Confirm bool       `json:"confirm"`
+}
+
 // repairQueue performs the queue action named by in.Change. It continues even if the browser closes the request.
-func repairQueue(ctx context.Context, s *server, in actionRequest) (any, error) {
+func repairQueue(ctx context.Context, s *server, in queueRepairRequest) (any, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), repairTimeout)
 	defer cancel()
 	defer context.AfterFunc(s.runCtx, cancel)() // but stop when the web UI shuts down

@@ -29,9 +29,18 @@ type searchHit struct {
 	message
 }
 
+// searchRequest selects messages. Empty fields match all.
+type searchRequest struct {
+	Text  string     `json:"text"`
+	User  string     `json:"user"` // the sender
+	Room  bus.RoomID `json:"room"`
+	Since *time.Time `json:"since"`
+	Until *time.Time `json:"until"`
+}
+
 // search returns the newest messages that match the request, from one room or all of the user's rooms. It scans the
 // stored messages locally, because the servers have no index and can't read encrypted rooms. Nothing is cached.
-func (s *server) search(ctx context.Context, in actionRequest) (searchResult, error) {
+func (s *server) search(ctx context.Context, in searchRequest) (searchResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
 

@@ -8,9 +8,15 @@ import (
 	"unibus.internal/cli/unibusctl/internal/offboard"
 )
 
+// tokenRotationRequest names a login token to replace.
+type tokenRotationRequest struct {
+	ID    string `json:"id"`
+	Hours int    `json:"for"` // how long the old token still works
+}
+
 // rotateToken creates the successor of a login token. The browser receives its secret only in this response. in.Hours is
 // the overlap.
-func rotateToken(ctx context.Context, s *server, in actionRequest) (bus.RotatedToken, error) {
+func rotateToken(ctx context.Context, s *server, in tokenRotationRequest) (bus.RotatedToken, error) {
 	return s.API.RotateLoginToken(ctx, in.ID, bus.TokenRotation{Overlap: new(time.Duration(in.Hours) * time.Hour)})
 }
 
@@ -27,7 +33,7 @@ type secretsPreview struct {
 }
 
 // previewEndSecrets lists the secrets that a user without access knows, with their connections. It changes nothing.
-func previewEndSecrets(ctx context.Context, s *server, in actionRequest) (any, error) {
+func previewEndSecrets(ctx context.Context, s *server, in userRequest) (any, error) {
 	if in.User == "" {
 		return nil, errNoUser
 	}
@@ -57,7 +63,7 @@ func previewEndSecrets(ctx context.Context, s *server, in actionRequest) (any, e
 var errNoUser error = bus.E(bus.Invalid, "the request doesn't say whose secrets it is about")
 
 // endSecrets ends the secrets that a user without access knows. If a change isn't confirmed, it returns that one.
-func endSecrets(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
+func endSecrets(ctx context.Context, s *server, in userRequest) (bus.Change, error) {
 	if in.User == "" {
 		return bus.Change{}, errNoUser
 	}
@@ -73,6 +79,6 @@ func endSecrets(ctx context.Context, s *server, in actionRequest) (bus.Change, e
 	return bus.Change{Verified: true}, err
 }
 
-func keepSecrets(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
+func keepSecrets(ctx context.Context, s *server, in userRequest) (bus.Change, error) {
 	return offboard.Keep(ctx, s.API, in.User)
 }

@@ -286,29 +286,66 @@ func (r *streamReader) readLast(ctx context.Context, subject string) (last *stor
 	return last, "", nil
 }
 
-// readStream wraps an action that reads an application account's stream: it validates the subject filter and opens the
-// stream. An empty filter matches every subject.
-func readStream[T any](read func(context.Context, *streamReader, actionRequest) (T, error)) actionFunc {
-	return func(ctx context.Context, s *server, in actionRequest) (any, error) {
-		in.Filter = cmp.Or(in.Filter, ">")
-		if !streamclient.IsSubjectFilter(in.Filter) {
-			return nil, bus.E(bus.Invalid, "invalid filter: spaces and empty tokens aren't allowed. Use * for one token, and a final > for the rest")
-		}
+// streamRequest names a stream of an application account.
+type streamRequest struct {
+	Account bus.AppAccount `json:"account"`
+	Stream  string         `json:"stream"`
+}
 
+func (r streamRequest) open(ctx context.Context, s *server) (*streamReader, error) {
+	return s.openStream(ctx, r.Account, r.Stream)
+}
+
+// filteredStreamRequest names some subjects of a stream. An empty filter matches every subject.
+type filteredStreamRequest struct {
+	streamRequest
+	Filter string `json:"filter"` // a subject, which may have wildcards
+}
+
+func (r filteredStreamRequest) subjects() string { return cmp.Or(r.Filter, ">") }
+
+// open validates the filter, and then opens the stream.
+func (r filteredStreamRequest) open(ctx context.Context, s *server) (*streamReader, error) {
+	if !streamclient.IsSubjectFilter(r.subjects()) {
+		return nil, bus.E(bus.Invalid, "invalid filter: spaces and empty tokens aren't allowed. Use * for one token, and a final > for the rest")
+	}
+	return r.streamRequest.open(ctx, s)
+}
+
+// streamOpener is a request that names a stream.
+type streamOpener interface {
+	open(ctx context.Context, s *server) (*streamReader, error)
+}
+
+// readStream makes an action of a function that reads an application account's stream, which it opens first.
+func readStream[In streamOpener, Out any](read func(context.Context, *streamReader, In) (Out, error)) action {
+	return newAction(func(ctx context.Context, s *server, in In) (any, error) {
 		ctx, cancel := context.WithTimeout(ctx, streamReadTimeout)
 		defer cancel()
-		reader, err := s.openStream(ctx, in.Account, in.Stream)
+		reader, err := in.open(ctx, s)
 		if err != nil {
 			return nil, err
 		}
 		return read(ctx, reader, in)
-	}
+	})
 }
 
-func readStreamMessages(ctx context.Context, r *streamReader, in actionRequest) (messagePage, error) {
-	return r.readMessages(ctx, in.Filter, in.Before)
+// streamMessagesRequest selects one page of a stream's messages.
+type streamMessagesRequest struct {
+	filteredStreamRequest
+	Before uint64 `json:"before"`
 }
 
-func readStreamSubjects(ctx context.Context, r *streamReader, in actionRequest) (subjectPage, error) {
-	return r.readSubjects(ctx, in.Filter, in.Offset)
+func readStreamMessages(ctx context.Context, r *streamReader, in streamMessagesRequest) (messagePage, error) {
+	return r.readMessages(ctx, in.subjects(), in.Before)
+}
+
+// streamSubjectsRequest selects one page of a stream's subjects.
+type streamSubjectsRequest struct {
+	filteredStreamRequest
+	Offset int `json:"offset"`
+}
+
+func readStreamSubjects(ctx context.Context, r *streamReader, in streamSubjectsRequest) (subjectPage, error) {
+	return r.readSubjects(ctx, in.subjects(), in.Offset)
 }

@@ -2,6 +2,7 @@ package ui
 
 import (
 	"context"
+	"time"
 
 	"unibus.internal/cli/unibusctl/internal/streamclient"
 	"unibus.internal/internal/wording"
@@ -15,9 +16,15 @@ type unackedMessage struct {
 	CannotSkip string         `json:"cannot_skip"` // the reason, or "" if the user can skip the message
 }
 
+// consumerRequest names a consumer of a stream.
+type consumerRequest struct {
+	streamRequest
+	Consumer string `json:"consumer"`
+}
+
 // readUnackedMessage returns a consumer with its oldest unacknowledged message, and whether the user can skip that
 // message.
-func readUnackedMessage(ctx context.Context, r *streamReader, in actionRequest) (unackedMessage, error) {
+func readUnackedMessage(ctx context.Context, r *streamReader, in consumerRequest) (unackedMessage, error) {
 	consumer, err := r.Inspect(ctx, in.Consumer, 0 /* the oldest */)
 	if err != nil {
 		return unackedMessage{}, err
@@ -33,6 +40,13 @@ func readUnackedMessage(ctx context.Context, r *streamReader, in actionRequest) 
 	return out, nil
 }
 
-func skipMessage(ctx context.Context, r *streamReader, in actionRequest) (*streamclient.Consumer, error) {
+// skipRequest names the message that a consumer should skip.
+type skipRequest struct {
+	consumerRequest
+	CreatedAt time.Time `json:"created_at"` // of the consumer that the page shows
+	Seq       uint64    `json:"seq"`
+}
+
+func skipMessage(ctx context.Context, r *streamReader, in skipRequest) (*streamclient.Consumer, error) {
 	return r.Skip(ctx, in.Consumer, in.CreatedAt, in.Seq)
 }

@@ -79,19 +79,27 @@ func (s *server) loadKnownSecrets(ctx context.Context, page userPage) (bus.Depar
 	return bus.DepartedUser{Left: consequence.Predict(userAccess, consequence.Revoke, s.now()).Left}, err
 }
 
+// userEditRequest changes a user's role or expiry.
+type userEditRequest struct {
+	User         string   `json:"user"`
+	UserRevision uint64   `json:"user_revision"` // of the user that the form showed
+	Role         bus.Role `json:"role"`          // empty: unchanged
+	expiryForm
+}
+
 // userPatch returns the change of role and expiry that the request asks for. It applies only to the version of the user
 // that the form showed.
-func (r actionRequest) userPatch(now time.Time) bus.UserPatch {
+func (r userEditRequest) userPatch(now time.Time) bus.UserPatch {
 	patch := bus.UserPatch{Revision: r.UserRevision}
 	if r.Role != "" {
-		patch.Role = new(bus.Role(r.Role))
+		patch.Role = &r.Role
 	}
 	patch.ExpiresAt, patch.Expires = r.expiry(now)
 	return patch
 }
 
 // previewUserEdit describes the side effects of changing a user's role or expiry. It changes nothing.
-func previewUserEdit(ctx context.Context, s *server, in actionRequest) (any, error) {
+func previewUserEdit(ctx context.Context, s *server, in userEditRequest) (any, error) {
 	current, err := s.API.UserAccess(ctx, in.User)
 	if err != nil {
 		return nil, err
@@ -100,6 +108,6 @@ func previewUserEdit(ctx context.Context, s *server, in actionRequest) (any, err
 }
 
 // editUser changes a user's role or expiry, like "unibusctl user set".
-func editUser(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
+func editUser(ctx context.Context, s *server, in userEditRequest) (bus.Change, error) {
 	return s.API.PatchUser(ctx, in.User, in.userPatch(s.now()))
 }

@@ -2,7 +2,7 @@
 import { field } from "./dom.js";
 import { el } from "./parts.js";
 
-/** @typedef {{for?: number, permanent?: boolean, until?: string}} Expiry see actionRequest.expiry in actions.go; empty: unchanged */
+/** @typedef {{for?: number, permanent?: boolean, until?: string}} Expiry see expiryForm in actions.go; empty: unchanged */
 
 /** Each value is a number of hours, 0 for no expiry, or "date". */
 const choices = [["8", "for 8 hours"], ["24", "for a day"], ["168", "for a week"], ["720", "for 30 days"], ["date", "until a date…"], ["0", "with no expiry"]];
