@@ -1,4 +1,4 @@
-// Package clierr defines the errors that decide unibusctl's exit code.
+// Package clierr defines and classifies the errors that decide unibusctl's advice and exit code.
 package clierr
 
 import (

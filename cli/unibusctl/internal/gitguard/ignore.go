@@ -14,6 +14,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/localfile"
+	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 )
 
 const (
@@ -73,7 +75,7 @@ func Protect(inventory string, secrets Secrets) error {
 	lines := strings.Split(string(bus.NormalizeText(text)), "\n")
 
 	// Choose the patterns, and the comment line to put above them. Start with the deny list.
-	sharedFiles := []string{inventory, inventory + ".seen", inventory + ".formed"} // the inventory, and its records of the nodes' state
+	sharedFiles := []string{inventory, inventory + applied.SeenSuffix, inventory + nodeconf.FormedSuffix} // the inventory, and its records of the nodes' state
 	header := denyListHeader
 	patterns := append(ignorePatterns(dir, "/", secrets.Made), tempFilePatterns...)
 	switch {

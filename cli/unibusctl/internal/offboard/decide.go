@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 )
 
 // maxEndRounds limits how often End looks again for secrets that were created with a key while it was being ended.
@@ -101,7 +102,7 @@ func endOne(ctx context.Context, c Cluster, secret Secret, o EndOptions) (bus.Ch
 // means that the cluster can't store that decision yet.
 func Keep(ctx context.Context, c Cluster, user string) (bus.Change, error) {
 	change, err := c.KeepSecrets(ctx, user)
-	if isUnknownToNode(err) {
+	if clierr.IsUnknownRoute(err) {
 		err = bus.E(bus.Conflict, "the cluster can't store the decision to keep secrets until all its nodes are upgraded").
 			WithReason(bus.ReasonKeepNeedsUpgrade).WithHint("unibusctl status")
 	}

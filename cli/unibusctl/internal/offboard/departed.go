@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/consequence"
 )
 
@@ -24,7 +25,7 @@ type UserSource interface {
 // username. If user is not empty, it returns at most that person. The caller must be an admin or auditor.
 func FindDeparted(ctx context.Context, source UserSource, user string, now time.Time) ([]bus.DepartedUser, error) {
 	departed, err := source.DepartedUsers(ctx, user)
-	if !isUnknownToNode(err) {
+	if !clierr.IsUnknownRoute(err) {
 		return departed, err
 	}
 
@@ -51,12 +52,6 @@ func FindDeparted(ctx context.Context, source UserSource, user string, now time.
 
 	slices.SortFunc(departed, func(a, b bus.DepartedUser) int { return cmp.Compare(a.User.Handle, b.User.Handle) })
 	return departed, nil
-}
-
-// isUnknownToNode reports whether a request failed because the node runs a release without its route.
-func isUnknownToNode(err error) bool {
-	reason, _ := bus.ReasonOf(err)
-	return reason == bus.ReasonNoRoute
 }
 
 // listCandidates returns the newest record of user, or all users if user is empty.

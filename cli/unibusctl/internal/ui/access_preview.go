@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 )
 
 // periodView is a span of time in which a user's access stays the same, with its account permissions described.
@@ -44,7 +45,7 @@ func previewMember(ctx context.Context, s *server, in membershipRequest) (any, e
 
 // compareAccess converts the result of one of the API's previews for display.
 func compareAccess(preview bus.AccessPreview, err error) (accessComparison, error) {
-	if reason, _ := bus.ReasonOf(err); reason == bus.ReasonNoRoute {
+	if clierr.IsUnknownRoute(err) {
 		err = bus.E(bus.Conflict, "this node's release is too old to show the resulting access in advance, so check it afterwards")
 	}
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/wording"
 )
 
 // attentionItem is a problem that isn't about a node, with the page that shows more.
@@ -41,7 +42,7 @@ func queueAttention(page queuesPage) attention {
 		out.add(c.Finding, fmt.Sprintf("Consumer %s of %s in %s", c.Name, cmp.Or(string(c.Handle), c.NKey), c.Room), "queues")
 	}
 	if len(page.Failed) > 0 {
-		out.Unknown = append(out.Unknown, "The queues of "+plural(len(page.Failed), "room")+" cannot be read.")
+		out.Unknown = append(out.Unknown, "The queues of "+wording.Pluralize(len(page.Failed), "room")+" cannot be read.")
 	}
 	return out
 }

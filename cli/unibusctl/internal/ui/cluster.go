@@ -360,14 +360,6 @@ func describeCopying(p nodes.Problem) problem {
 	}
 }
 
-// plural returns a count with its noun, such as "1 room" or "2 rooms".
-func plural(n int, noun string) string {
-	if n != 1 {
-		noun += "s"
-	}
-	return fmt.Sprintf("%d %s", n, noun)
-}
-
 // summarize returns the cluster's state as a sentence, and as a short label that is empty if all is well.
 func summarize(v nodes.Verdict) (summary, short string) {
 	headline := beginSentence(v.Headline(), v) + "."
@@ -388,7 +380,7 @@ func summarize(v nodes.Verdict) (summary, short string) {
 	case nodes.NodeMissing:
 		return headline + " The cluster is still available.", missing[0].Name + " " + missing[0].State.String()
 	case nodes.HasWarnings:
-		return headline, plural(len(v.Problems), "problem")
+		return headline, wording.Pluralize(len(v.Problems), "problem")
 	default:
 		return headline, ""
 	}

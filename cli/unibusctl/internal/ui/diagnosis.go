@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/wording"
 )
 
 // recentTrouble is how long a rejected login or a disconnect stays in a user's headline.
@@ -72,7 +73,7 @@ func describeUserState(d bus.UserDiagnosis, now time.Time) string {
 
 	switch {
 	case d.ConnectionCount > 0:
-		return "has " + plural(d.ConnectionCount, "connection")
+		return "has " + wording.Pluralize(d.ConnectionCount, "connection")
 	case len(d.Missing) > 0: // some nodes didn't answer
 		return "is not connected to the nodes that answer"
 	}

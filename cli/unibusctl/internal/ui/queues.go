@@ -43,13 +43,13 @@ func worstQueueProblem(q bus.QueueStatus, now time.Time) finding {
 	if q.OldestAt != nil {
 		oldestJobAge = now.Sub(*q.OldestAt)
 	}
-	waiting := plural(int(q.Waiting), "waiting job")
+	waiting := wording.Pluralize(int(q.Waiting), "waiting job")
 
 	switch {
 	case q.LostAt != nil && now.Sub(*q.LostAt) < lostJobsPeriod:
 		return finding{"lost jobs", fmt.Sprintf("has lost %d of its jobs to the retention of its room", q.LostJobs), true /* is an error */, 5 /* weight */}
 	case q.DeadLetters > 0:
-		return finding{"failed jobs", "has " + plural(q.DeadLetters, "dead letter"), true /* is an error */, 4 /* weight */}
+		return finding{"failed jobs", "has " + wording.Pluralize(q.DeadLetters, "dead letter"), true /* is an error */, 4 /* weight */}
 	// A pause is deliberate, so it weighs least. It is still checked before the next two cases, because it would
 	// explain them.
 	case q.Paused:
@@ -73,7 +73,7 @@ func consumerProblem(c bus.ConsumerInfo, now time.Time) finding {
 	if c.Kind != bus.ConsumerDurable || c.Lag == 0 || isRead {
 		return finding{}
 	}
-	return finding{"not read", "is " + plural(int(c.Lag), "message") + " behind, and nobody reads it", false, 1}
+	return finding{"not read", "is " + wording.Pluralize(int(c.Lag), "message") + " behind, and nobody reads it", false, 1}
 }
 
 type queueRow struct {

@@ -189,7 +189,7 @@ func setIssuer(ctx context.Context, a *cmdutil.App, o issuerOptions, s bus.Issue
 		}
 
 		fetched, err := api.FetchIssuerKeys(ctx, name)
-		if reason, _ := bus.ReasonOf(err); reason == bus.ReasonNoRoute {
+		if clierr.IsUnknownRoute(err) {
 			err = errors.New("the node that answered runs an older release, which can't fetch them on request")
 		}
 		if err != nil {

@@ -110,7 +110,7 @@ func runTokenRotate(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o to
 // requestRotation asks the cluster to rotate the token, and explains the response of a node that can't do that yet.
 func requestRotation(ctx context.Context, b cmdutil.Backend, o tokenRotateOptions) (bus.RotatedToken, error) {
 	rotated, err := b.RotateLoginToken(ctx, o.id, o.rotation)
-	if reason, _ := bus.ReasonOf(err); reason == bus.ReasonNoRoute {
+	if clierr.IsUnknownRoute(err) {
 		return rotated, bus.E(bus.Conflict, "the token wasn't rotated, because the node runs an older release").
 			WithHint("upgrade all nodes first, or create a second token with unibusctl token create and revoke the old one")
 	}

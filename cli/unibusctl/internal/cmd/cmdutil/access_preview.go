@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/internal/wording"
 )
@@ -45,15 +46,9 @@ func permissionWarnings(preview bus.AccessPreview) (warnings []string) {
 	return slices.Compact(slices.Sorted(slices.Values(warnings)))
 }
 
-// IsPreviewUnsupported reports whether err means that the node's release is too old to preview access.
-func IsPreviewUnsupported(err error) bool {
-	reason, _ := bus.ReasonOf(err)
-	return reason == bus.ReasonNoRoute
-}
-
 // ExplainDryRunError returns the error to report if the preview for --dry-run has failed with err.
 func ExplainDryRunError(err error) error {
-	if !IsPreviewUnsupported(err) {
+	if !clierr.IsUnknownRoute(err) {
 		return err
 	}
 	return bus.E(bus.Conflict, "--dry-run can't show the result, because this node's release is too old. Nothing was changed").

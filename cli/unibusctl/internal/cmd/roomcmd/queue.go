@@ -235,7 +235,7 @@ func queueDeleteCommand(a *cmdutil.App) *cli.Command {
 
 // runQueueDelete asks for confirmation, and then deletes queue q.
 func runQueueDelete(ctx context.Context, a *cmdutil.App, r *client.Room, q client.QueueInfo) error {
-	unfinished := countOf(q.Waiting+uint64(q.InProgress), "unfinished job")
+	unfinished := wording.Pluralize(q.Waiting+uint64(q.InProgress), "unfinished job")
 	if err := a.Confirm(fmt.Sprintf("delete queue %s of room %s, with %s?", q.Name, q.Room, unfinished)); err != nil {
 		return err
 	}

@@ -313,7 +313,7 @@ func runQueuePurge(ctx context.Context, a *cmdutil.App, api *client.Client, room
 	if err != nil {
 		return err
 	}
-	if err := a.Confirm(fmt.Sprintf("drop %s of queue %s permanently?", countOf(unfinishedJobs(status), "unfinished job"), name)); err != nil {
+	if err := a.Confirm(fmt.Sprintf("drop %s of queue %s permanently?", wording.Pluralize(unfinishedJobs(status), "unfinished job"), name)); err != nil {
 		return err
 	}
 
@@ -324,5 +324,5 @@ func runQueuePurge(ctx context.Context, a *cmdutil.App, api *client.Client, room
 		return err
 	}
 	return a.PrintResult(map[string]any{"room": room, "name": name, "purged": purged},
-		"Purged %s from queue %s of room %s", countOf(purged, "job"), name, room)
+		"Purged %s from queue %s of room %s", wording.Pluralize(purged, "job"), name, room)
 }

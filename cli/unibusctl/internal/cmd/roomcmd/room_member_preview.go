@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/dialog"
 )
@@ -78,7 +79,7 @@ func checkRoomAdd(ctx context.Context, a *cmdutil.App, o roomAddOptions) error {
 			}
 
 			// A node without previews checks each change as it is made.
-			if _, err := b.PreviewMember(ctx, o.room, user, request.grant); err != nil && !cmdutil.IsPreviewUnsupported(err) {
+			if _, err := b.PreviewMember(ctx, o.room, user, request.grant); err != nil && !clierr.IsUnknownRoute(err) {
 				return noteNothingChanged(user, err)
 			}
 		}

@@ -15,12 +15,10 @@ import (
 	"unibus.internal/internal/wording"
 )
 
-func countOf(n uint64, noun string) string { return wording.Pluralize(int(n), noun) }
-
 // printCreatedQueue confirms that a queue exists, and says how to use it. For a queue that an earlier release
 // created outside a job room, it warns that retention can drop unfinished jobs.
 func printCreatedQueue(a *cmdutil.App, q client.QueueInfo, isJobRoom bool) error {
-	err := a.PrintResult(q, "Queue %s of room %s is ready, with %s", q.Name, q.Room, countOf(q.Waiting, "waiting job"))
+	err := a.PrintResult(q, "Queue %s of room %s is ready, with %s", q.Name, q.Room, wording.Pluralize(q.Waiting, "waiting job"))
 	if err == nil && a.IsPretty() {
 		a.Infof("To add a job, publish a message with the topic %s.", strings.Join(q.Topics, " or "))
 		a.Infof("Next: %s", bus.Command("unibusctl queue work %s %s --exec COMMAND", q.Room, q.Name))
@@ -99,6 +97,6 @@ func warnOfLostJobs(a *cmdutil.App, q client.QueueInfo) {
 	if q.LostAt != nil && cmdutil.ClusterNow(a).Sub(*q.LostAt) < lostJobsWarningPeriod {
 		a.Warn(bus.E(bus.Conflict, "room %s reached its retention limit and has removed %s of queue %s. The last removal was %s ago. To "+
 			"keep unfinished jobs, set --jobs on the room",
-			q.Room, countOf(q.LostJobs, "unfinished job"), q.Name, cmdutil.AgeOf(a, *q.LostAt)).WithHint("unibusctl room set %s --help", q.Room))
+			q.Room, wording.Pluralize(q.LostJobs, "unfinished job"), q.Name, cmdutil.AgeOf(a, *q.LostAt)).WithHint("unibusctl room set %s --help", q.Room))
 	}
 }

@@ -28,9 +28,12 @@ const seenHeader = `# What this directory has last seen on the nodes. unibusctl 
 
 var seenLinePattern = regexp.MustCompile(`^([0-9a-f]{16}) (.+)$`)
 
+// SeenSuffix follows the inventory's name in the result of SeenPath.
+const SeenSuffix = ".seen"
+
 // SeenPath returns the path of an inventory's seen file. It follows a symbolic link, which may lead into a Git
 // checkout.
-func SeenPath(inventoryPath string) string { return followLink(inventoryPath) + ".seen" }
+func SeenPath(inventoryPath string) string { return followLink(inventoryPath) + SeenSuffix }
 
 func followLink(path string) string {
 	if target, err := filepath.EvalSymlinks(path); err == nil {

@@ -21,8 +21,11 @@ const formedText = `# This cluster has formed, so its nodes get a configuration 
 # Commit it with the inventory: it has no secrets.
 `
 
+// FormedSuffix follows the inventory's name in the result of FormedPath.
+const FormedSuffix = ".formed"
+
 // FormedPath returns the file that records, beside an inventory, that its cluster has formed.
-func FormedPath(inventoryPath string) string { return inventoryPath + ".formed" }
+func FormedPath(inventoryPath string) string { return inventoryPath + FormedSuffix }
 
 // RecordFormed notes beside an inventory that its cluster has formed, for the renders that can't ask any node.
 func RecordFormed(inventoryPath string) error {
