@@ -39,7 +39,7 @@ func CountWere(n int, noun string) string {
 }
 
 // Pluralize returns a number with its noun, such as "1 node" or "3 nodes".
-func Pluralize[N int | uint64](n N, noun string) string {
+func Pluralize[N int | int64 | uint64](n N, noun string) string {
 	if n != 1 {
 		noun += "s"
 	}

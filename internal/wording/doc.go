@@ -1,2 +1,2 @@
-// Package wording formats counts, lists, sizes, times and user input for unibusctl's messages. It prints nothing.
+// Package wording formats counts, lists, sizes, times and user input for messages. It prints nothing.
 package wording

@@ -11,8 +11,8 @@ import (
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/room/files"
+	"unibus.internal/internal/wording"
 	"unibus.internal/services/membership/internal/api/problem"
-	"unibus.internal/services/membership/internal/plural"
 )
 
 // This file enforces member quotas. The number of rooms, their reserved space and their files are computed
@@ -201,7 +201,7 @@ func (m *quotaManager) checkRoomQuota(
 					"create the room; to add space, an operator can raise STORAGE_GB in nodes.env")
 		case !quota.Rooms.Allows(newRooms):
 			return quotaExceededError(bus.Conflict, payer,
-				plural.Count(quota.Rooms.Used, "room")+" made; purged ones do not count")
+				wording.Pluralize(quota.Rooms.Used, "room")+" made; purged ones do not count")
 		case !quota.Reserved.Allows(chargedBytes):
 			return quotaExceededError(bus.Conflict, payer,
 				fmt.Sprintf("durable rooms reserve %d MiB of %d; archiving a room frees its space within a minute",

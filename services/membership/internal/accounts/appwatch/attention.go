@@ -9,7 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/account/applimit"
-	"unibus.internal/services/membership/internal/plural"
+	"unibus.internal/internal/wording"
 )
 
 // Attention lists the problems in the application accounts that the caller may see. It also returns how complete the
@@ -220,7 +220,7 @@ func consumersItem(consumers []*consumerRecord) bus.AttentionItem {
 		item.Urgent = false
 		problem = "repeats its work"
 		if r := c.Repeats; r != nil {
-			problem += fmt.Sprintf(": %d deliveries of at most %s", r.Deliveries, plural.Count(r.Messages, "message"))
+			problem += fmt.Sprintf(": %d deliveries of at most %s", r.Deliveries, wording.Pluralize(r.Messages, "message"))
 		}
 	default: // bus.AppBehind
 		item.Kind = bus.AttentionConsumerBehind

@@ -8,7 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/health/condition"
-	"unibus.internal/services/membership/internal/plural"
+	"unibus.internal/internal/wording"
 )
 
 const (
@@ -78,7 +78,7 @@ func decide(f facts) decision {
 		d.shouldRestart = true
 	}
 
-	what := fmt.Sprintf("its nats-server has forgotten %s of consumers or streams; %s", plural.Count(missing, "assignment"), reason)
+	what := fmt.Sprintf("its nats-server has forgotten %s of consumers or streams; %s", wording.Pluralize(missing, "assignment"), reason)
 	d.fault = bus.NodeFault{Code: condition.LacksAssignments, What: what, Next: next}
 	return d
 }

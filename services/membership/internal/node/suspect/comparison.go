@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"unibus.internal/internal/natsd/stream"
-	"unibus.internal/services/membership/internal/plural"
+	"unibus.internal/internal/wording"
 )
 
 // This file compares the local replica of one stream with all others.
@@ -216,7 +216,7 @@ type SeqRange struct{ First, Last uint64 }
 // String describes how many messages each replica holds, for logs and warnings.
 func (c Comparison) String() string {
 	describe := func(node string, h History) string {
-		return fmt.Sprintf("%s holds %s up to %d", node, plural.Count(h.Newest().Messages, "message"), h.Newest().LastSeq)
+		return fmt.Sprintf("%s holds %s up to %d", node, wording.Pluralize(h.Newest().Messages, "message"), h.Newest().LastSeq)
 	}
 
 	var parts []string

@@ -10,7 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/natsd/jsapi"
-	"unibus.internal/services/membership/internal/plural"
+	"unibus.internal/internal/wording"
 )
 
 // ConsumerLimits holds the limits on the number of JetStream consumers. Each consumer is a Raft group, which costs
@@ -58,7 +58,7 @@ func (g *Gateway) checkQuotas(ctx context.Context, user bus.UserKey, room bus.Ro
 		return quotaError("a room has at most %d shared consumers", limits.PerOwner)
 	case isFull:
 		return quotaError("you may have %s in a room; delete one, or wait until an ephemeral one expires",
-			plural.Count(limits.PerOwner, "consumer"))
+			wording.Pluralize(limits.PerOwner, "consumer"))
 	case len(inRoom) >= limits.PerRoom:
 		return quotaError("a room has at most %d consumers", limits.PerRoom)
 	}
