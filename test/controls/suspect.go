@@ -26,7 +26,7 @@ var doubtControls = []Control{
 	},
 	{
 		"empty-start-deadline", "a program keeps the gate closed after an empty start",
-		[]Edit{{doubtDir + "/decide.go", "waitCommand, f.WaitedFor < maxReadinessWait", "waitCommand, true"}},
+		[]Edit{{doubtDir + "/decide.go", "BlocksRestarts = f.WaitedFor < maxReadinessWait", "BlocksRestarts = true"}},
 		[]Test{{Dir: doubtDir, Name: "TestDecide"}},
 	},
 	{

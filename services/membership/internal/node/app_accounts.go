@@ -77,7 +77,8 @@ func (c *appCollector) refresh(ctx context.Context, now time.Time) {
 	}
 
 	faults, err := c.monitor.AppFaults(ctx)
-	if c.lastPollSucceeded = c.lastPollSucceeded && err == nil; !c.lastPollSucceeded {
+	c.lastPollSucceeded = c.lastPollSucceeded && err == nil
+	if !c.lastPollSucceeded {
 		return
 	}
 

@@ -51,9 +51,9 @@ func minimumOffset(ours, theirs time.Duration) time.Duration {
 	return min(max(0, lowest), highest)
 }
 
-// clockFault reports whether the local clock is wrong, and if so returns the fault. The clock is considered wrong if at
+// clockFault returns the fault if the local clock is wrong. The clock is considered wrong if at
 // least two peers disagree with it while agreeing with each other.
-func (in healthInput) clockFault() (bool, fault) {
+func (in healthInput) clockFault() (_ fault, isWrong bool) {
 	var offsets []time.Duration
 	var peers []string
 	for _, p := range in.peers {
@@ -65,13 +65,13 @@ func (in healthInput) clockFault() (bool, fault) {
 
 	// Judge only if there are enough peers, and their clocks agree with each other.
 	if len(offsets) < reporting.MinServingPeers || slices.Max(offsets)-slices.Min(offsets) > stream.ClockTolerance {
-		return false, fault{}
+		return fault{}, false
 	}
 
 	// Use the smaller offset, so that the clock is wrong only if every peer says so.
 	nearest := slices.MinFunc(offsets, func(a, b time.Duration) int { return int(a.Abs() - b.Abs()) })
 	if nearest.Abs() <= stream.ClockTolerance {
-		return false, fault{}
+		return fault{}, false
 	}
 
 	// An offset is the peer's clock minus ours. The text ends like "12s behind n2 and n3".
@@ -79,12 +79,13 @@ func (in healthInput) clockFault() (bool, fault) {
 	if nearest > 0 {
 		direction = "behind"
 	}
-	return true, fault{bus.NodeFault{
+	return fault{
 		Code: condition.ClockWrong,
 		What: fmt.Sprintf("its clock is %s %s %s",
 			nearest.Abs().Round(time.Second), direction, strings.Join(peers, " and ")),
-		Next: bus.Command(clockCommand, in.node),
-	}, true /* mustStop */}
+		Next:     bus.Command(clockCommand, in.node),
+		mustStop: true,
+	}, true
 }
 
 // IsClockConfirmed reports whether another node agrees with this node's clock right now. Call it after finding that

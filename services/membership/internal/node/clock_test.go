@@ -16,7 +16,7 @@ func TestNoDelayIsAWrongClock(t *testing.T) {
 			p.updateClockOffset("n1", testStart)
 			in.peers = append(in.peers, p)
 		}
-		found, _ := in.clockFault()
+		_, found := in.clockFault()
 		return found
 	}
 	delays := []time.Duration{0, 150 * time.Millisecond, 3 * time.Second, 9 * time.Second, time.Minute}

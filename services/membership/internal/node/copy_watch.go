@@ -185,7 +185,7 @@ func (n *Node) measureCopy(ctx context.Context, tracker *copyTracker, serverID s
 	n.mu.Unlock()
 
 	if shouldPublish {
-		n.publishCopyProgress(progress)
+		n.publishOnStatsSubject(copyMessage{n.cfg.Node, progress})
 	}
 }
 
@@ -198,14 +198,7 @@ func (n *Node) republishCopyProgress() {
 	n.mu.Unlock()
 
 	if progress != nil {
-		n.publishCopyProgress(progress)
-	}
-}
-
-func (n *Node) publishCopyProgress(progress *bus.CopyProgress) {
-	if data, err := json.Marshal(copyMessage{n.cfg.Node, progress}); err == nil {
-		// A lost message is harmless: another one follows, or the previous one expires.
-		_ = n.cfg.Conn.Publish(reporting.StatsSubject(n.cfg.Node), data)
+		n.publishOnStatsSubject(copyMessage{n.cfg.Node, progress})
 	}
 }
 
@@ -281,7 +274,8 @@ func (n *Node) setCopyStatusLocked(c *bus.ClusterNode, localServerID string, now
 		return
 	}
 
-	if c.Copying = n.copyProgressLocked(c.Node, now); c.Copying != nil {
+	c.Copying = n.copyProgressLocked(c.Node, now)
+	if c.Copying != nil {
 		// Also add a warning, for scripts that don't read the Copying field.
 		c.Warnings = append(c.Warnings, c.Copying.Warning())
 	}

@@ -94,7 +94,7 @@ func evaluate(in healthInput) decision {
 	result := decision{faults: in.faults}
 
 	// A wrong clock becomes a fault once it has lasted for clockSkewGrace.
-	if isWrong, clockFault := in.clockFault(); isWrong && !in.isClockTrusted {
+	if clockFault, isWrong := in.clockFault(); isWrong && !in.isClockTrusted {
 		result.skewSince = in.skewSince
 		if result.skewSince.IsZero() {
 			result.skewSince = in.now
@@ -105,8 +105,9 @@ func evaluate(in healthInput) decision {
 	}
 
 	// Decide which peer, if any, this node permits to leave.
-	result.permit = in.nextPermit(len(result.faults) == 0 /* healthy */)
-	if len(result.faults) == 0 {
+	isHealthy := len(result.faults) == 0
+	result.permit = in.nextPermit(isHealthy)
+	if isHealthy {
 		return result
 	}
 

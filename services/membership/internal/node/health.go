@@ -108,39 +108,44 @@ func shortCause(detail string) string {
 // faults returns the server's current faults: failed writes, a hang, or missing streams. Each says whether the server
 // must be stopped for it.
 func (h *serverHealth) faults(now time.Time) (faults []fault) {
-	// next is the command that the operator should run.
-	add := func(code bus.FaultCode, mustStop bool, next, format string, args ...any) {
-		faults = append(faults, fault{bus.NodeFault{Code: code, What: fmt.Sprintf(format, args...), Next: next}, mustStop})
-	}
-
 	// A failed write counts as a fault until the store has gone for recoveryTime without another one.
 	if !h.writeFailedAt.IsZero() && now.Sub(h.writeFailedAt) < recoveryTime {
 		next := diskCommand
 		if h.jetStreamDisabled {
 			next = "df -h /var/lib/unibus; systemctl restart unibus-nats"
 		}
-		add(condition.WriteFailed, true /* mustStop */, next+", on "+h.node, "its store takes no writes: %s", h.writeError)
+		faults = append(faults, fault{
+			Code: condition.WriteFailed, What: "its store takes no writes: " + h.writeError, Next: next + ", on " + h.node,
+			mustStop: true,
+		})
 	}
 
 	if !h.hangingSince.IsZero() && now.Sub(h.hangingSince) >= hangTimeout {
 		// The stop empties single-replica memory streams, but leaving service is not enough: while a server with a stalled disk
 		// runs, some of the replicated streams that it leads stay blocked, which can include those needed for logins.
-		add(condition.ServerHangs, true /* mustStop */, diskCommand+", on "+h.node,
-			"its nats-server has not answered a health check for %s",
-			now.Sub(h.hangingSince).Round(time.Second))
+		hungFor := now.Sub(h.hangingSince).Round(time.Second)
+		faults = append(faults, fault{
+			Code: condition.ServerHangs, What: fmt.Sprintf("its nats-server has not answered a health check for %s", hungFor),
+			Next: diskCommand + ", on " + h.node, mustStop: true,
+		})
 	}
 
 	// Streams can be missing in two ways. The server itself reports missingStreams. unknownStreams are those that both
 	// other nodes have and this server has never heard of. They are listed only if the server reports none itself.
-	resyncCommand := bus.Command("unibusctl cluster refill %s", h.node)
-	if !h.missingSince.IsZero() && now.Sub(h.missingSince) >= missingStreamTimeout {
-		add(condition.LacksStreams, false /* mustStop */, resyncCommand, "its store lacks %s", h.missingStreams)
-	}
-	if len(h.unknownStreams) > 0 && h.missingSince.IsZero() {
-		add(condition.LacksStreams, false /* mustStop */, resyncCommand,
-			"its store lacks %s", strings.Join(h.unknownStreams, ", "))
+	reportsMissing := !h.missingSince.IsZero()
+	switch {
+	case reportsMissing && now.Sub(h.missingSince) >= missingStreamTimeout:
+		faults = append(faults, h.lacksStreamsFault(h.missingStreams))
+	case !reportsMissing && len(h.unknownStreams) > 0:
+		faults = append(faults, h.lacksStreamsFault(strings.Join(h.unknownStreams, ", ")))
 	}
 	return faults
+}
+
+func (h *serverHealth) lacksStreamsFault(names string) fault {
+	return fault{
+		Code: condition.LacksStreams, What: "its store lacks " + names, Next: bus.Command("unibusctl cluster refill %s", h.node),
+	}
 }
 
 const jetStreamDisabledText = "JetStream is disabled, as happens after a full disk"

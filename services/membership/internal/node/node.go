@@ -129,28 +129,6 @@ func New(cfg Config, repairs *repair.Manager) *Node {
 	}
 }
 
-// OutOfServiceReason returns the reason why this node has left service, or "".
-func (n *Node) OutOfServiceReason() string {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.outOfServiceReason
-}
-
-// DegradedReason returns the fault of this node and the reason why it still serves. It returns
-// "" if the node is healthy or has left service.
-func (n *Node) DegradedReason() string {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.degradedReason
-}
-
-// CauseCode returns the condition behind OutOfServiceReason or DegradedReason, or "" if both are empty.
-func (n *Node) CauseCode() bus.FaultCode {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.causeCode
-}
-
 // PeersAreServing reports whether two other nodes confirm over HTTPS that they are serving. It asks only those that
 // have reported since Run began.
 func (n *Node) PeersAreServing(ctx context.Context) bool { return n.supervisor.peersAreServing(ctx) }
@@ -205,33 +183,47 @@ func (n *Node) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case check := <-checks:
-			n.health.observe(check.at, check.faults, check.err)
-			n.health.peersServing = check.peersServing
-
-			// Note the control-plane streams that the server can't bring up by itself, for the recovery code.
-			n.repairs.RecordStalled(reporting.ControlAccount, check.faults)
-
-			// After a failed check, the server may have been frozen or partitioned and have to catch up. Measure its
-			// progress.
-			if check.err != nil || len(check.faults) > 0 {
-				n.expectCopy()
-			}
-			n.evaluateAndReport(true /* forceReport */)
+			n.recordCheck(check)
+			n.report(n.evaluateHealth())
 		case msg := <-reports:
-			if changed, reportNow := n.handleReport(msg.Data); changed || reportNow {
-				n.evaluateAndReport(reportNow)
+			changed, reportNow := n.handleReport(msg.Data)
+			if reportNow {
+				n.report(n.evaluateHealth())
+			} else if changed {
+				n.reportIfChanged(n.evaluateHealth())
 			}
-		case <-n.repairs.ReportDue(): // a repair has news for the peers
-			n.evaluateAndReport(true /* forceReport */)
+		case <-n.repairs.ReportDue():
+			n.report(n.evaluateHealth())
 		case <-skewTimer.C:
-			n.evaluateAndReport(false /* forceReport */)
+			n.reportIfChanged(n.evaluateHealth())
 		case msg := <-statsMsgs:
-			// Several kinds of message share the stats subject. Each handler returns false for the other kinds.
-			if !n.repairs.RecordCounts(msg.Data) && !n.recordCopyProgress(msg.Data) {
-				n.health.unknownStreams = n.recordAndCompareStats(msg.Data) // streams that the peers have but this server lacks
-			}
+			n.handleStatsMessage(msg.Data)
 		}
 	}
+}
+
+// recordCheck updates the server's health with the result of a check.
+func (n *Node) recordCheck(check checkResult) {
+	n.health.observe(check.at, check.faults, check.err)
+	n.health.peersServing = check.peersServing
+	n.repairs.RecordStalled(reporting.ControlAccount, check.faults)
+
+	// After a failed check, the server may have been frozen or partitioned and have to catch up. Measure its progress.
+	if check.err != nil || len(check.faults) > 0 {
+		n.expectCopy()
+	}
+}
+
+// handleStatsMessage stores a message from a node's stats subject, which carries several kinds of message. Each handler
+// returns false for the other kinds.
+func (n *Node) handleStatsMessage(data []byte) {
+	if isCounts := n.repairs.RecordCounts(data); isCounts {
+		return
+	}
+	if isProgress := n.recordCopyProgress(data); isProgress {
+		return
+	}
+	n.recordAndCompareStats(data)
 }
 
 // runChecks checks the local server's health every reporting.CheckInterval and sends the results, until ctx is canceled. It has
@@ -330,7 +322,8 @@ func (n *Node) dropRemovedPeers(now time.Time) {
 	defer n.mu.Unlock()
 
 	for name, p := range n.peers {
-		if n.members != nil && now.Sub(p.lastSeen) >= silenceTimeout && !slices.Contains(n.members, name) { // members is nil while the cluster's nodes are unknown
+		isRemoved := n.members != nil && !slices.Contains(n.members, name) // members is nil while the cluster's nodes are unknown
+		if isRemoved && now.Sub(p.lastSeen) >= silenceTimeout {
 			delete(n.peers, name)
 			delete(n.auditedStatus, name)
 			delete(n.stats, name)
@@ -339,11 +332,9 @@ func (n *Node) dropRemovedPeers(now time.Time) {
 	}
 }
 
-// evaluateAndReport decides whether this node stays in service, and applies the decision.
-//
-// If the node's health report has changed, or forceReport is true, it then publishes the report, updates its view of
-// the cluster, and writes any outages and restarts to the audit log.
-func (n *Node) evaluateAndReport(forceReport bool) {
+// evaluateHealth decides whether this node stays in service, and applies the decision. It returns the inputs of the
+// decision, and the resulting health report.
+func (n *Node) evaluateHealth() (healthInput, bus.NodeReport) {
 	now := n.cfg.Now()
 	n.dropRemovedPeers(now)
 
@@ -364,13 +355,21 @@ func (n *Node) evaluateAndReport(forceReport bool) {
 
 	decided := evaluate(input)
 	n.applyDecision(now, decided)
+	return input, n.newReport(input, decided)
+}
 
-	report := n.newReport(input, decided)
-	if !forceReport && reflect.DeepEqual(report, n.lastReport) {
-		return
+// reportIfChanged calls report, unless the health report is the same as the previous one.
+func (n *Node) reportIfChanged(input healthInput, report bus.NodeReport) {
+	if !reflect.DeepEqual(report, n.lastReport) {
+		n.report(input, report)
 	}
+}
+
+// report publishes this node's health report, updates its view of the cluster, and writes any outages and restarts to
+// the audit log.
+func (n *Node) report(input healthInput, report bus.NodeReport) {
 	n.lastReport = report
-	n.lastReportAt = now
+	n.lastReportAt = input.now
 
 	// Add the time and the clock offsets (Ahead) only now, because they differ in every report.
 	report.Time = wallClock(n.cfg.Now)
@@ -383,10 +382,10 @@ func (n *Node) evaluateAndReport(forceReport bool) {
 
 	// Ask this before the losses are read, so that they can't be older than the answer.
 	isUninspected := n.repairs.IsStoreUninspected(n.health.metadataCurrentSince)
-	if data, err := json.Marshal(wireReport{
-		report,
-		n.repairs.Report(), n.repairs.UnrepairedStreams(), isUninspected,
-	}); err == nil {
+	wire := wireReport{
+		NodeReport: report, Report: n.repairs.Report(), Unrepaired: n.repairs.UnrepairedStreams(), IsUninspected: isUninspected,
+	}
+	if data, err := json.Marshal(wire); err == nil {
 		_ = n.cfg.Conn.Publish(bus.NodeSubject(n.cfg.Node), data) // without a connection the report is lost
 	}
 
@@ -416,93 +415,6 @@ func (n *Node) newReport(input healthInput, d decision) bus.NodeReport {
 	return report
 }
 
-// serviceState says why a node is out of service, or why it serves despite a fault. At most one reason is set, and the
-// zero value means that there is nothing to report.
-type serviceState struct {
-	outOfServiceReason string
-	degradedReason     string
-	code               bus.FaultCode // the condition behind the reason
-}
-
-// outOfServiceCode returns the condition for which the node is out of service, or "" if it serves.
-func (s serviceState) outOfServiceCode() bus.FaultCode {
-	if s.outOfServiceReason == "" {
-		return ""
-	}
-	return s.code
-}
-
-// applyDecision takes this node out of service, or back into it, as decided. It has the local nats-server stopped or
-// started if necessary. It then records one of three states: out of service, degraded (serving despite a fault), or
-// healthy.
-func (n *Node) applyDecision(now time.Time, decided decision) {
-	n.decision = decided
-
-	// stopReason is empty unless this node has stopped its server. supervisor.stopCode is the fault code that goes with
-	// it.
-	stopReason := n.supervisor.requestStopOrStart(decided, &n.health)
-
-	var state serviceState
-	if decided.outOfService {
-		state = serviceState{outOfServiceReason: decided.faults[0].What, code: decided.faults[0].Code}
-	} else {
-		// The node wants to serve, but stays out of service for as long as its server is stopped. If this node hasn't
-		// stopped it, both fields are empty, which means healthy.
-		state = serviceState{outOfServiceReason: stopReason, code: n.supervisor.stopCode}
-	}
-
-	// A faulty node needs its peers' permission to leave service, and stayReason says why it has none. If that lasts
-	// longer than the peers need to agree, the node is degraded.
-	isBlocked := decided.stayReason != "" && state.outOfServiceReason == ""
-	if isOverdue := n.trackBlockedTime(now, isBlocked); isOverdue {
-		fault := decided.faults[0]
-		state = serviceState{degradedReason: fault.What + "; it stays in service: " + decided.stayReason, code: fault.Code}
-	}
-
-	n.setServiceState(state, decided)
-}
-
-// trackBlockedTime records whether this node is faulty but not allowed to leave service. It reports whether that has
-// lasted longer than the peers need to agree that it may leave.
-func (n *Node) trackBlockedTime(now time.Time, isBlocked bool) (isOverdue bool) {
-	if !isBlocked {
-		n.blockedSince = time.Time{}
-		return false
-	}
-	if n.blockedSince.IsZero() {
-		n.blockedSince = now
-	}
-	return now.Sub(n.blockedSince) >= reporting.TTL
-}
-
-// setServiceState stores the state that resulted from decided, and logs how it has changed. If the node has left or
-// rejoined service, it also calls OnServiceChange.
-func (n *Node) setServiceState(state serviceState, decided decision) {
-	n.mu.Lock()
-	wasOutOfService := n.outOfServiceReason != ""
-	wasDegraded := n.degradedReason != ""
-	n.outOfServiceReason = state.outOfServiceReason
-	n.degradedReason = state.degradedReason
-	n.causeCode = state.code
-	n.repairs.SetOutOfServiceFor(state.outOfServiceCode())
-	n.mu.Unlock()
-
-	if state.degradedReason != "" && !wasDegraded {
-		n.cfg.Log.Error("this node is faulty but stays in service", "fault", decided.faults[0].What, "because", decided.stayReason)
-	}
-
-	isOutOfService := state.outOfServiceReason != ""
-	if isOutOfService == wasOutOfService {
-		return
-	}
-	if isOutOfService {
-		n.cfg.Log.Error("this node leaves service", "fault", state.outOfServiceReason)
-	} else {
-		n.cfg.Log.Info("this node may serve again")
-	}
-	n.cfg.OnServiceChange(state.outOfServiceReason)
-}
-
 // updateClusterView stores the latest reports of all nodes, including the local one, for Cluster, Addresses and the
 // repairs. It also updates the state of the links between the nodes.
 func (n *Node) updateClusterView(input healthInput, local bus.NodeReport) {
@@ -530,76 +442,6 @@ func (p *peer) repairView(now time.Time) repair.NodeStatus {
 		Node: p.Node, LastSeen: p.lastSeen,
 		IsServing: p.Able && peerStatus(*p, now) == bus.NodeServing, // Able: its services and its server are healthy
 	}
-}
-
-// auditPeerChanges writes the failures and recoveries of peers to the audit log. Every node tracks them, but only the
-// first working node in name order writes the entry, to avoid duplicates.
-func (n *Node) auditPeerChanges(input healthInput) {
-	if !input.operational {
-		n.disconnectedAt = input.now
-	}
-
-	for _, p := range input.peers {
-		status := peerStatus(p, input.now)
-		if status == bus.NodeUnavailable { // it may just be starting
-			continue
-		}
-
-		wasFailed := n.auditedStatus[p.Node] != ""
-		isFailed := status != bus.NodeServing
-		if isFailed == wasFailed {
-			continue
-		}
-
-		entry := bus.AuditEntry{Kind: bus.AuditNode, Action: "node.back", Result: "ok", Detail: p.Node + " serves again"}
-		if isFailed {
-			n.auditedStatus[p.Node] = status
-			entry.Action = "node.failed"
-			entry.Result = "failed"
-			entry.Detail = p.Node + ": " + statusReason(p, status)
-		} else {
-			delete(n.auditedStatus, p.Node)
-		}
-
-		// Leave the entry to a healthy (Able) peer whose name sorts earlier. The peer that the entry is about doesn't
-		// count, because a node doesn't track itself.
-		isEarlierWriter := func(other peer) bool {
-			return other.Node != p.Node && other.Node < n.cfg.Node && other.Able && input.isFresh(other)
-		}
-		wasLocalOutage := !isFailed && input.now.Sub(n.disconnectedAt) < silenceTimeout // the peer only seemed to be down
-		if input.operational && !wasLocalOutage && !slices.ContainsFunc(input.peers, isEarlierWriter) {
-			n.cfg.Audit(entry)
-		}
-	}
-}
-
-// auditRestart writes to the audit log why this node restarted its server. Its peers can't do that, because all they
-// know about a frozen server is that its reports stopped.
-//
-// It is called with every health report of this node (local), and works across calls. While the server is stopped, it
-// saves the reason. Once the node is serving again with a new server, it writes the entry. currentServerID is a
-// function because the call blocks while a connection is being made, so it is made only when the node is serving.
-func (n *Node) auditRestart(local bus.NodeReport, currentServerID func() string) {
-	// The supervisor forgets the reason once the server responds again, so keep a copy until it has been logged.
-	n.pendingStopReason = cmp.Or(n.supervisor.stopReason, n.pendingStopReason)
-
-	// Able means healthy, Away means out of service, and Why is the reason why the node isn't ready.
-	if isServing := local.Able && !local.Away && local.Why == ""; !isServing {
-		return
-	}
-
-	serverID := currentServerID()
-	if serverID == "" {
-		return
-	}
-
-	// Each start gives the server a new ID. Use that to detect the restart, because a quick one can fall between two
-	// health checks.
-	if n.pendingStopReason != "" && serverID != n.lastServingServerID {
-		n.cfg.Audit(bus.AuditEntry{Kind: bus.AuditNode, Action: "node.restarted", Result: "ok", Detail: n.cfg.Node + ": " + n.pendingStopReason})
-	}
-	n.pendingStopReason = ""
-	n.lastServingServerID = serverID
 }
 
 // peerStatus derives a node's status from its last health report and that report's age.

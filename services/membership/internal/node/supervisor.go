@@ -74,58 +74,66 @@ func (s *supervisor) setAPI(node, api string) {
 func (s *supervisor) requestStopOrStart(d decision, health *serverHealth) string {
 	now := s.cfg.Now()
 
-	// request queues the command, unless one was requested within interval or is still queued.
-	request := func(action string, interval time.Duration) {
-		if now.Sub(s.requestedAt) < interval {
-			return
-		}
-		select {
-		case s.actions <- action:
-			s.requestedAt = now
-		default:
-		}
-	}
+	hasHungForLong := !health.hangingSince.IsZero() && now.Sub(health.hangingSince) >= frozenTimeout
 
 	switch {
 	case len(s.cfg.ServerCommand) == 0: // this node can't control its server
 	case !health.unreachableSince.IsZero(): // the server is down
 		// If this node stopped the server only to restart it, start it again quickly. Otherwise wait for startDelay.
 		if s.isStoppedToRestart(now.Sub(health.unreachableSince)) {
-			request("start", reporting.CheckInterval/2)
+			s.request("start", reporting.CheckInterval/2, now)
 		} else if now.Sub(health.unreachableSince) >= startDelay {
-			request("start", startRetryInterval)
+			s.request("start", startRetryInterval, now)
 		}
 	case d.outOfService && d.stopFault().mustStop: // the node is leaving service, for a fault that requires a stop
 		f := d.stopFault()
 		// To get forgotten consumers back, the server must stay down until the metadata leader has compacted its log.
 		restartsImmediately := condition.IsRepairRestart(f.Code) && f.Code != condition.RestartForMetadata
 		s.recordStop(f.Code, "its nats-server was stopped: "+f.What, restartsImmediately)
-		request("stop", stopRetryInterval)
+		s.request("stop", stopRetryInterval, now)
 	case health.jetStreamDisabled && hasSpace(health.storeDir):
 		// A full disk disabled JetStream, and there is space again. Only a restart enables JetStream again. A restart
 		// normally needs the other nodes' consent, but if all disks were full, none could give it. This server runs no
 		// streams, so the restart harms nothing.
 		s.recordStop(condition.WriteFailed, enableJetStreamText, true /* restartsImmediately */)
-		request("stop", stopRetryInterval)
-	case !health.hangingSince.IsZero() && now.Sub(health.hangingSince) >= frozenTimeout && !s.isConnected(): // frozen
-		switch hasTriedStop := s.requestedAt.After(health.hangingSince); {
-		case hasTriedStop && s.stopCode == condition.ServerHangs && s.restartsImmediately:
-			// This node stopped the server for hanging, and it still doesn't answer. A firewall that drops packets
-			// looks like that too, and the server may really be down now, so request a start. Someone may also have
-			// started it already.
-			request("start", startRetryInterval)
-		case !hasTriedStop && health.peersServing:
-			// Stop without the peers' consent, which cannot arrive through a frozen server. They already
-			// serve without it, and its clients move to them only when their connections close.
-			s.recordStop(condition.ServerHangs, frozenText, true /* restartsImmediately */)
-			request("stop", stopRetryInterval)
-		}
+		s.request("stop", stopRetryInterval, now)
+	case hasHungForLong && !s.isConnected():
+		s.handleFrozenServer(health, now)
 	case health.hangingSince.IsZero():
 		// The server is responding, so clear the stop. A later fault needn't wait for a retry interval.
 		s.recordStop("", "", false)
 		s.requestedAt = time.Time{}
 	}
 	return s.stopReason
+}
+
+// handleFrozenServer stops a server that doesn't respond at all, if the other nodes are serving, and later starts it again.
+func (s *supervisor) handleFrozenServer(health *serverHealth, now time.Time) {
+	hasTriedStop := s.requestedAt.After(health.hangingSince)
+	switch {
+	case hasTriedStop && s.stopCode == condition.ServerHangs && s.restartsImmediately:
+		// This node stopped the server for hanging, and it still doesn't answer. A firewall that drops packets
+		// looks like that too, and the server may really be down now, so request a start. Someone may also have
+		// started it already.
+		s.request("start", startRetryInterval, now)
+	case !hasTriedStop && health.peersServing:
+		// Stop without the peers' consent, which cannot arrive through a frozen server. They already
+		// serve without it, and its clients move to them only when their connections close.
+		s.recordStop(condition.ServerHangs, frozenText, true /* restartsImmediately */)
+		s.request("stop", stopRetryInterval, now)
+	}
+}
+
+// request queues the command with the given action, unless one was requested within interval or is still queued.
+func (s *supervisor) request(action string, interval time.Duration, now time.Time) {
+	if now.Sub(s.requestedAt) < interval {
+		return
+	}
+	select {
+	case s.actions <- action:
+		s.requestedAt = now
+	default:
+	}
 }
 
 func (s *supervisor) recordStop(code bus.FaultCode, reason string, restartsImmediately bool) {

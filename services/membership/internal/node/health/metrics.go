@@ -33,53 +33,72 @@ func (c *Checker) collect(sink metricSink) {
 	sink.gauge(float64(len(state.UnreadableRecords())), "unibus_kv_broken_records",
 		"Stored access records that cannot be decoded. unibus denies the access that such a record describes.")
 
-	users := map[[2]string]int{} // by role and status
-	rooms := map[[3]string]int{} // by status, durable and encrypted
-	for _, u := range state.Users() {
-		status := string(u.Status)
-		if u.Status == bus.Active && u.ExpiredAt(state.Now) {
-			status = "expired"
-		}
-		users[[2]string{string(u.Role), status}]++
-	}
-	for _, r := range state.Rooms() {
-		rooms[[3]string{string(r.Status), strconv.FormatBool(r.Durable), strconv.FormatBool(r.Encrypted)}]++
-	}
-
-	for k, n := range users {
-		sink.gauge(float64(n), "unibus_users", "Number of users, by role and status (active, expired, suspended or revoked).", "role", k[0], "status", k[1])
-	}
-	for k, n := range rooms {
-		sink.gauge(float64(n), "unibus_rooms", "Number of rooms, by status and by whether they are durable or encrypted.", "status", k[0], "durable", k[1],
-			"encrypted", k[2])
-	}
+	collectUserCounts(sink, state)
+	collectRoomCounts(sink, state)
 	collectSSOAccounts(sink, state)
 
 	c.mu.Lock()
 	reports := c.streamReports
 	c.mu.Unlock()
 	for _, r := range reports {
-		sink.gauge(float64(r.Replicas), "unibus_kv_replicas_configured", "Configured replicas of one of unibus's internal streams. Should be 3.", "stream", r.Stream)
-		if r.Leader == c.cfg.Node { // only the leader knows about its followers
-			sink.gauge(float64(r.FollowersCurrent), "unibus_kv_followers_current",
-				"Up-to-date followers of an internal stream. Should be 2. Only the stream's leader reports this.", "stream", r.Stream)
-			sink.gauge(float64(r.MaxLag), "unibus_kv_max_follower_lag",
-				"How many operations the slowest follower of an internal stream is behind. Only the stream's leader reports this.", "stream", r.Stream)
+		c.collectStream(sink, r)
+	}
+}
+
+// collectStream emits the metrics about one of unibus's internal streams.
+func (c *Checker) collectStream(sink metricSink, r stream.Health) {
+	sink.gauge(float64(r.Replicas), "unibus_kv_replicas_configured", "Configured replicas of one of unibus's internal streams. Should be 3.", "stream", r.Stream)
+	if r.Leader == c.cfg.Node { // only the leader knows about its followers
+		sink.gauge(float64(r.FollowersCurrent), "unibus_kv_followers_current",
+			"Up-to-date followers of an internal stream. Should be 2. Only the stream's leader reports this.", "stream", r.Stream)
+		sink.gauge(float64(r.MaxLag), "unibus_kv_max_follower_lag",
+			"How many operations the slowest follower of an internal stream is behind. Only the stream's leader reports this.", "stream", r.Stream)
+	}
+	sink.gauge(float64(r.Messages), "unibus_kv_messages",
+		"Messages in an internal stream, including old revisions and the markers that services write to check for a quorum.",
+		"stream", r.Stream)
+	sink.gauge(float64(r.Bytes), "unibus_kv_bytes", "Size of an internal stream.", "stream", r.Stream)
+	if r.Stream == stream.Audit || r.Stream == stream.Access {
+		sink.gauge(r.Missing.Seconds(), "unibus_audit_missing_seconds",
+			"How much of the audit log's retention period is missing because entries were dropped early. Should be 0.", "stream", r.Stream)
+	}
+	if r.LimitBytes > 0 {
+		sink.gauge(float64(r.LimitBytes), "unibus_kv_limit_bytes",
+			"Size at which an internal stream rejects writes. Absent if the stream drops its oldest messages instead.", "stream", r.Stream)
+		sink.gauge(r.UsedFraction(), "unibus_kv_filled_ratio",
+			"How full an internal stream is, from 0 to 1. At 0.8, changes by non-admin users are rejected.", "stream", r.Stream)
+	}
+}
+
+// collectUserCounts emits the number of users with each role and status.
+func collectUserCounts(sink metricSink, state access.State) {
+	type labels struct{ role, status string }
+	counts := map[labels]int{}
+	for _, u := range state.Users() {
+		status := string(u.Status)
+		if u.Status == bus.Active && u.ExpiredAt(state.Now) {
+			status = "expired"
 		}
-		sink.gauge(float64(r.Messages), "unibus_kv_messages",
-			"Messages in an internal stream, including old revisions and the markers that services write to check for a quorum.",
-			"stream", r.Stream)
-		sink.gauge(float64(r.Bytes), "unibus_kv_bytes", "Size of an internal stream.", "stream", r.Stream)
-		if r.Stream == stream.Audit || r.Stream == stream.Access {
-			sink.gauge(r.Missing.Seconds(), "unibus_audit_missing_seconds",
-				"How much of the audit log's retention period is missing because entries were dropped early. Should be 0.", "stream", r.Stream)
-		}
-		if r.LimitBytes > 0 {
-			sink.gauge(float64(r.LimitBytes), "unibus_kv_limit_bytes",
-				"Size at which an internal stream rejects writes. Absent if the stream drops its oldest messages instead.", "stream", r.Stream)
-			sink.gauge(r.UsedFraction(), "unibus_kv_filled_ratio",
-				"How full an internal stream is, from 0 to 1. At 0.8, changes by non-admin users are rejected.", "stream", r.Stream)
-		}
+		counts[labels{string(u.Role), status}]++
+	}
+
+	for l, n := range counts {
+		sink.gauge(float64(n), "unibus_users", "Number of users, by role and status (active, expired, suspended or revoked).",
+			"role", l.role, "status", l.status)
+	}
+}
+
+// collectRoomCounts emits the number of rooms of each kind and status.
+func collectRoomCounts(sink metricSink, state access.State) {
+	type labels struct{ status, durable, encrypted string }
+	counts := map[labels]int{}
+	for _, r := range state.Rooms() {
+		counts[labels{string(r.Status), strconv.FormatBool(r.Durable), strconv.FormatBool(r.Encrypted)}]++
+	}
+
+	for l, n := range counts {
+		sink.gauge(float64(n), "unibus_rooms", "Number of rooms, by status and by whether they are durable or encrypted.",
+			"status", l.status, "durable", l.durable, "encrypted", l.encrypted)
 	}
 }
 

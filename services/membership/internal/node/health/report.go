@@ -51,72 +51,75 @@ type Report struct {
 //
 // Reason follows the same order, but ignores a blocker.
 func (c *Checker) report() (Report, bool) {
-	unavailable := c.unavailableStreams()
-	damaged := c.damagedReplicas()
-	suspects, isComparing := c.suspectReplicas()
-	noAuthService := c.lacksAuthService(anyNode)
+	r := Report{
+		Node: c.cfg.Node, Version: c.cfg.Version,
+		Store:              "kv", // the records are always kept in JetStream key-value buckets
+		UnavailableStreams: c.unavailableStreams(),
+		Damaged:            c.damagedReplicas(),
+	}
+	r.Doubts, r.IsComparing = c.suspectReplicas()
+	r.NoAuthService = c.lacksAuthService(anyNode)
+
 	failed := c.failedChecks()
 	isReady := len(failed) == 0
 	faults := c.faults(failed)
 	notices := c.Notices()
 
-	// Choose among the last three. A blocker overrides the choice further down.
-	status, reason := "ok", ""
-	var mainProblem bus.NodeFault // for the fields that hold only one problem
 	switch notice := healthz.FirstNotice(notices); {
 	case !isReady:
-		status, reason = "unavailable", failed[0].name
-		mainProblem = faults[0]
+		r.setMainProblem("unavailable", failed[0].name, faults[0])
 	case len(faults) > 0:
-		status, reason = "faulty", "fault"
-		mainProblem = faults[0]
+		r.setMainProblem("faulty", "fault", faults[0])
 	case notice != nil:
-		reason = "warning"
-		mainProblem = *notice
+		r.setMainProblem("ok", "warning", *notice)
+	default:
+		r.Status = "ok"
 	}
-
-	message := joinFix(mainProblem) // "PROBLEM: COMMAND"
-	nextCommand := ""               // set only for the two situations below, in which just one command helps
 
 	// If the access records have gone back to an earlier state, suggest the command with which an operator accepts
 	// that.
 	if rollback, _ := c.cfg.View.DetectedRollback(); rollback != "" {
-		nextCommand = lease.AcceptCommand
+		r.Next = lease.AcceptCommand
 	}
 
 	// A blocker becomes the main problem, and goes first in the list.
 	if c.cfg.Blocker != nil && !isReady {
 		if blocker := c.cfg.Blocker(); blocker.What != "" {
-			mainProblem = blocker
 			faults = slices.Insert(faults, 0, blocker)
-			message = blocker.What
-			nextCommand = blocker.Next
+			r.Code = blocker.Code
+			r.Error = blocker.What
+			r.Next = blocker.Next
 		}
 	}
 
+	r.Fix = healthz.SplitFix(r.Error).Next
+	r.Conditions = condition.ListPublic(slices.Concat(faults, notices), nil /* private problems */)
+	c.addMeasurements(&r)
+	return r, isReady
+}
+
+// setMainProblem fills in the fields that describe only the most important problem.
+func (r *Report) setMainProblem(status, reason string, problem bus.NodeFault) {
+	r.Status = status
+	r.Reason = reason
+	r.Code = problem.Code
+	r.Error = joinFix(problem) // "PROBLEM: COMMAND"
+}
+
+// addMeasurements fills in the results of the four security checks, and the lowest replica count among the internal
+// streams.
+func (c *Checker) addMeasurements(r *Report) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r := Report{
-		Status: status, Node: c.cfg.Node,
 
-		// The results of the four security checks. Enforce means that logins are authenticated.
-		Enforce: c.posture.authEnforced, ACL: c.posture.acl, TLS: c.posture.tls,
-		Cluster: c.posture.cluster,
+	r.Enforce = c.posture.authEnforced
+	r.ACL = c.posture.acl
+	r.TLS = c.posture.tls
+	r.Cluster = c.posture.cluster
 
-		Store:   "kv", // the records are always kept in JetStream key-value buckets
-		Version: c.cfg.Version, Error: message, Next: nextCommand, Damaged: damaged,
-		UnavailableStreams: unavailable, NoAuthService: noAuthService,
-		Doubts: suspects, IsComparing: isComparing, // about replicas that may be missing messages
-		Reason: reason,
-		Fix:    healthz.SplitFix(message).Next, // the command with which the message ends, if any
-		Code:   mainProblem.Code, Conditions: condition.ListPublic(slices.Concat(faults, notices), nil /* private problems */),
-	}
-
-	// Report the lowest replica count among the internal streams.
 	for i, s := range c.streamReports {
 		if i == 0 || s.Replicas < r.Replicas {
 			r.Replicas = s.Replicas
 		}
 	}
-	return r, isReady
 }

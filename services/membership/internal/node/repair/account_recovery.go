@@ -199,7 +199,7 @@ func (m *Manager) stepDownInAccounts(ctx context.Context) {
 				continue
 			}
 
-			err := m.stepDownInAccount(ctx, r, successor)
+			err := m.handOver(ctx, r.Account, []handover{streamHandover(r.Name, successor)})
 			m.logStepDown(r.FullName(), successor, err)
 			if err != nil {
 				pause = stepDownInterval // wait longer, because each attempt adds a login to the audit log
@@ -256,19 +256,6 @@ func (m *Manager) accountSuccessor(r appstream.Replica) string {
 		}
 	}
 	return ""
-}
-
-// stepDownInAccount logs in to r's application account, and asks the stream's leader to hand over to successor.
-func (m *Manager) stepDownInAccount(ctx context.Context, r appstream.Replica, successor string) error {
-	nc, err := m.cfg.DialAccount(r.Account)
-	if err != nil {
-		return fmt.Errorf("log in to the account: %w", err)
-	}
-	defer nc.Close()
-
-	ctx, cancel := context.WithTimeout(ctx, reporting.CheckTimeout)
-	defer cancel()
-	return requestStepDown(ctx, nc, r.Name, successor)
 }
 
 // unrepairedWarning returns the warning for damage in an application stream that has fewer than three replicas, and so

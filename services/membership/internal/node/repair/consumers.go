@@ -84,10 +84,7 @@ func (m *Manager) damagedRooms(previous map[string]*damagedRoom) map[string]*dam
 	// The second group. A notice records one damaged replica, and FoundAt identifies its newest finding. Its Exposure,
 	// if set, lists the lost messages.
 	for _, notice := range m.storeReport.Notices {
-		checked := m.recovery.consumerChecks[notice.Stream]
-
-		// Skip the notice if no lost messages are known, or if the consumers were already checked for this finding.
-		if notice.Exposure == nil || (checked.ConsumersChecked && checked.FoundAt.Equal(notice.FoundAt)) {
+		if notice.Exposure == nil || m.areConsumersCheckedLocked(notice) {
 			continue
 		}
 

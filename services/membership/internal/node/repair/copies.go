@@ -77,7 +77,6 @@ func describeReplica(notice storecheck.DamageNotice, live *liveReplica, now time
 		Overridden: isRecent(notice.OverriddenAt),                // an operator has recently allowed a recovery without the third node
 	}
 
-	// First, the replicas that aren't running.
 	switch {
 	case notice.Held: // its messages and Raft log were moved aside, and it is kept stopped
 		status.State = replicaHeld
@@ -98,25 +97,29 @@ func describeReplica(notice storecheck.DamageNotice, live *liveReplica, now time
 	status.Messages = live.account.State.Messages
 	status.FirstSeq = live.account.State.FirstSeq
 
-	// Classify the running replica. The first matching problem wins.
-	switch {
-	case live.isFailed: // the server has stopped using it after an error
-		status.State = replicaFailed
-	case notice.AwaitsReplacement(): // its messages were moved aside, but it still has its Raft log
-		status.State = replicaSetAside
-	case notice.State == storecheck.StateInUse: // it runs on corrupt files, which the next restart moves aside
-		status.State = replicaDamaged
-	case notice.UsesDamagedFiles(): // it runs on corrupt files that were put back, and that a restart leaves in place
-		status.State = replicaUntrusted
-	case live.LastIndex == 0: // it has no Raft log
-		status.State = replicaEmpty
-	case live.IsPaused: // it is waiting for messages from a leader
-		status.State = replicaStalled
-	default:
-		status.State = replicaGood
-	}
+	status.State = live.classify(notice)
 	status.Leads = live.State == "LEADER" && !live.isFailed
 	return status, true
+}
+
+// classify returns the condition of a running replica, whose files are described by notice. The first matching problem
+// wins.
+func (r *liveReplica) classify(notice storecheck.DamageNotice) replicaState {
+	switch {
+	case r.isFailed: // the server has stopped using it after an error
+		return replicaFailed
+	case notice.AwaitsReplacement(): // its messages were moved aside, but it still has its Raft log
+		return replicaSetAside
+	case notice.State == storecheck.StateInUse: // it runs on corrupt files, which the next restart moves aside
+		return replicaDamaged
+	case notice.UsesDamagedFiles(): // it runs on corrupt files that were put back, and that a restart leaves in place
+		return replicaUntrusted
+	case r.LastIndex == 0: // it has no Raft log
+		return replicaEmpty
+	case r.IsPaused: // it is waiting for messages from a leader
+		return replicaStalled
+	}
+	return replicaGood
 }
 
 // readLiveReplicas returns the Raft state of the local server's replicas of unibus's own streams and of JetStream's

@@ -2,14 +2,10 @@ package repair
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/health/condition"
@@ -242,45 +238,10 @@ func (m *Manager) stepDownDamaged(ctx context.Context) {
 			if successor == "" || s.Cluster.Leader != m.cfg.Node { // no suitable successor, or this node isn't the leader
 				continue
 			}
-			m.logStepDown(s.Name, successor, requestStepDown(ctx, nc, s.Name, successor))
+			err := streamHandover(s.Name, successor).request(ctx, nc)
+			m.logStepDown(s.Name, successor, err)
 		}
 	}
-}
-
-// requestStepDown asks the leader of a stream to hand over to the node successor.
-func requestStepDown(ctx context.Context, nc *nats.Conn, name, successor string) error {
-	return handover{streamStepDownPrefix + name, successor}.request(ctx, nc)
-}
-
-const streamStepDownPrefix = "$JS.API.STREAM.LEADER.STEPDOWN."
-
-// handover is a request that makes a stream or consumer change its leader.
-type handover struct{ subject, successor string }
-
-// request sends the step-down request with the successor as the preferred leader, and waits for the response.
-func (h handover) request(ctx context.Context, nc *nats.Conn) error {
-	response, err := nc.RequestWithContext(ctx, h.subject, fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, h.successor))
-	if err != nil {
-		return err
-	}
-	return parseAPIError(response.Data)
-}
-
-func (m *Manager) logStepDown(id, successor string, err error) {
-	if err != nil {
-		m.cfg.Log.Error("this node leads a damaged replica, and cannot step down", "stream", id, "err", err)
-		return
-	}
-	m.cfg.Log.Warn("this node steps down as the leader of a damaged replica", "stream", id, "to", successor)
-}
-
-// parseAPIError returns the error in a JetStream API response, or nil if it reports none.
-func parseAPIError(response []byte) error {
-	var parsed struct{ Error *struct{ Description string } }
-	if err := json.Unmarshal(response, &parsed); err != nil || parsed.Error == nil {
-		return err
-	}
-	return errors.New(parsed.Error.Description)
 }
 
 // watchStore drives the repair of corrupt replicas, until ctx is canceled. It works with the store check, a separate

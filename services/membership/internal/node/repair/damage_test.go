@@ -50,7 +50,7 @@ func TestSuspectLeaderWaitsForAReplicaThatIsBeingCopied(t *testing.T) {
 			"n2": {Report: Report{Doubted: []string{"shop/ORDERS"}}},
 			"n3": {Report: Report{Copies: replicaSet{"shop/ORDERS": {State: state}}}},
 		}
-		if got := m.chooseSuccessorsLocked(orders, suspect.Comparison{}, true /* isSuspect */); !slices.Equal(got, want) {
+		if got := m.chooseSuccessorsLocked(orders, suspect.Comparison{}); !slices.Equal(got, want) {
 			t.Errorf("the replica on n3 is %s, and the successors are %v, want %v", state, got, want)
 		}
 	}
@@ -61,7 +61,7 @@ func TestSuspectLeaderWaitsForAReplicaThatIsBeingCopied(t *testing.T) {
 		Peers: []suspect.Peer{{Node: "n3", History: suspect.History{{LastSeq: 4, IsBehind: true}}}},
 	}
 	m := &Manager{cfg: Config{Node: "n1", Now: time.Now}}
-	if got := m.chooseSuccessorsLocked(orders, counts, true /* isSuspect */); !slices.Equal(got, []string{"n2"}) {
+	if got := m.chooseSuccessorsLocked(orders, counts); !slices.Equal(got, []string{"n2"}) {
 		t.Errorf("n3 is catching up, and the successors are %v, want only n2", got)
 	}
 }

@@ -7,7 +7,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
+	"unibus.internal/internal/health/condition"
 	"unibus.internal/services/membership/internal/guard/storecheck"
 )
 
@@ -111,5 +113,27 @@ func TestPlanNeverGivesUpTheNewestLog(t *testing.T) {
 				t.Fatalf("%+v: %s", all, plan)
 			}
 		}
+	}
+}
+
+// A stream has one order, which must carry both the action and the result of the check of its consumers.
+func TestOrderKeepsTheCheckOfConsumers(t *testing.T) {
+	now := time.Now()
+	m := New(Config{Node: "n1", Now: func() time.Time { return now }})
+	m.storeReport.Notices = []storecheck.DamageNotice{
+		{Stream: "ROOM_ops", State: storecheck.StateInUse, FoundAt: now, Exposure: &storecheck.Exposure{}},
+	}
+	m.recovery.consumerChecks["ROOM_ops"] = storecheck.Order{FoundAt: now, ConsumersChecked: true, Skipped: "one message"}
+	m.recovery.local.Copies = replicaSet{"ROOM_ops": at(replicaDamaged, 5, 1)}
+	for _, node := range []string{"n2", "n3"} {
+		m.RecordPeerReport(node, Report{Recovers: true, Copies: replicaSet{"ROOM_ops": at(replicaGood, 5, 0)}})
+	}
+
+	want := storecheck.Order{FoundAt: now, Action: storecheck.ActionReplace, ConsumersChecked: true, Skipped: "one message"}
+	if got := m.planOrders([]string{"ROOM_ops"}, nil).Streams["ROOM_ops"]; got != want {
+		t.Errorf("the order is %+v, want %+v", got, want)
+	}
+	if !m.PendingRestart(condition.RestartForDamage, "").IsPending {
+		t.Error("no restart carries out the order")
 	}
 }

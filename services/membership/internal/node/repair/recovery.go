@@ -108,33 +108,51 @@ func (m *Manager) recoverStreams(ctx context.Context) (isTroubled bool) {
 	m.recovery.stuckStarts.resetIfRestarted(m.cfg.Conn.ConnectedServerId())
 	m.checkStuckStarts(ctx)
 
-	// Find the troubled streams of all nodes, and ask the local server about its replicas of them.
-	localTroubled, allTroubled := m.troubledStreams(storecheck.IsKnownServer(version))
-	var live map[string]*liveReplica
-	if len(allTroubled) > 0 {
-		var err error
-		if live, err = readLiveReplicas(ctx, m.cfg.Monitor); err != nil { // the node's health check reports an unresponsive server
-			m.setLocalReport(Report{Recovers: true, Troubled: localTroubled})
-			return true
-		}
-		addLiveAccountReplicas(ctx, m.cfg.Monitor, allTroubled, live)
+	// Nothing can be repaired on a nats-server version that the repair code doesn't support.
+	var localTroubled, allTroubled []string
+	if storecheck.IsKnownServer(version) {
+		localTroubled, allTroubled = m.troubledStreams()
 	}
 
-	// Copies is the status of each of those replicas.
+	live, err := readTroubledReplicas(ctx, m.cfg.Monitor, allTroubled)
+	if err != nil { // the node's health check reports an unresponsive server
+		m.setLocalReport(Report{Recovers: true, Troubled: localTroubled})
+		return true
+	}
 	m.setLocalReport(Report{Recovers: true, Troubled: localTroubled, Copies: m.describeLocalReplicas(allTroubled, live)})
 
-	// Plan, and write the orders if they have changed.
 	orders := m.planOrders(allTroubled, live)
 	orders.ServerVersion = version
-
-	if !reflect.DeepEqual(orders, m.recovery.orders) {
-		if err := storecheck.WriteOrders(storecheck.OrdersPath(m.cfg.StoreReport), orders); err != nil {
-			m.cancelRestarts(err) // a restart is useless without its orders
-			return len(allTroubled) > 0
-		}
-		m.recovery.orders = orders
+	if err := m.writeOrdersIfChanged(orders); err != nil {
+		m.cancelRestarts(err) // a restart is useless without its orders
 	}
 	return len(allTroubled) > 0
+}
+
+// readTroubledReplicas returns the local server's view of its running replicas, including those of the given streams,
+// which must be sorted. It makes no request if there are none.
+func readTroubledReplicas(ctx context.Context, server *sys.Monitor, troubled []string) (map[string]*liveReplica, error) {
+	if len(troubled) == 0 {
+		return nil, nil
+	}
+	live, err := readLiveReplicas(ctx, server)
+	if err != nil {
+		return nil, err
+	}
+	addLiveAccountReplicas(ctx, server, troubled, live)
+	return live, nil
+}
+
+// writeOrdersIfChanged passes orders to the store check, unless it already has them.
+func (m *Manager) writeOrdersIfChanged(orders storecheck.Orders) error {
+	if reflect.DeepEqual(orders, m.recovery.orders) {
+		return nil
+	}
+	if err := storecheck.WriteOrders(storecheck.OrdersPath(m.cfg.StoreReport), orders); err != nil {
+		return err
+	}
+	m.recovery.orders = orders
+	return nil
 }
 
 // setLocalReport stores what this node tells its peers about its replicas. If that describes any replica, it
@@ -150,10 +168,7 @@ func (m *Manager) setLocalReport(report Report) {
 
 // troubledStreams returns the streams whose replica is corrupt, waiting for a replacement, or stalled. local lists
 // those on this node. all lists those on any node, sorted.
-//
-// isKnownServer says whether the repair code supports this nats-server version. If not, nothing can be repaired, and
-// both results are nil.
-func (m *Manager) troubledStreams(isKnownServer bool) (local, all []string) {
+func (m *Manager) troubledStreams() (local, all []string) {
 	now := m.cfg.Now()
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -168,10 +183,6 @@ func (m *Manager) troubledStreams(isKnownServer bool) (local, all []string) {
 		for _, f := range m.recovery.stalled[account] {
 			local = append(local, f.Stream)
 		}
-	}
-
-	if !isKnownServer {
-		return nil, nil
 	}
 
 	slices.Sort(local)
@@ -267,116 +278,97 @@ func (m *Manager) replicaSetLocked(name string) replicaSet {
 // It also rebuilds the pending restarts, the warnings and the current step of each stream in m.recovery.
 func (m *Manager) planOrders(streams []string, live map[string]*liveReplica) storecheck.Orders {
 	now := m.cfg.Now()
-	recoveryState := &m.recovery
-	orders := storecheck.Orders{}
-	newSteps := map[string]recoveryStep{}
-	setOrder := func(name string, order storecheck.Order) {
-		if orders.Streams == nil {
-			orders.Streams = map[string]storecheck.Order{}
-		}
-		orders.Streams[name] = order
-	}
-
-	// Start afresh. The planning below fills these in again.
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	recoveryState.restartNeeds = nil
-	recoveryState.warnings = nil
-	recoveryState.blocker = bus.NodeFault{}
 
-	// A damage notice with an Exposure asks this service to check whether consumers have skipped the lost messages.
-	// Answer those that have been checked. A result counts only for the finding that it was made for, which FoundAt
-	// identifies.
-	for _, notice := range m.storeReport.Notices {
-		if result := recoveryState.consumerChecks[notice.Stream]; notice.Exposure != nil &&
-			result.ConsumersChecked && result.FoundAt.Equal(notice.FoundAt) {
-			setOrder(notice.Stream, storecheck.Order{FoundAt: notice.FoundAt, ConsumersChecked: true, Skipped: result.Skipped})
-		}
-	}
+	// Start afresh. The planning below fills these in again.
+	m.recovery.restartNeeds = nil
+	m.recovery.warnings = nil
+	m.recovery.blocker = bus.NodeFault{}
 
-	// Add this node's part in the recovery of each stream. An order from the loop above is extended, not replaced.
+	byStream := m.consumerCheckOrdersLocked()
+	steps := map[string]recoveryStep{}
 	for _, name := range streams {
-		leader := ""
-		if live[name] != nil {
-			leader = live[name].leader
-		}
+		hasLeader := live[name] != nil && live[name].leader != ""
+		step, order := m.planStreamLocked(name, hasLeader, now)
+		steps[name] = step
 
-		step, order, hasOrder := m.planStreamLocked(name, leader, orders.Streams[name], now)
-		newSteps[name] = step
-		if hasOrder {
-			setOrder(name, order)
+		if order.Action != "" {
+			// The stream's one order must still carry the result of any check of its consumers.
+			order.ConsumersChecked = byStream[name].ConsumersChecked
+			order.Skipped = byStream[name].Skipped
+			byStream[name] = order
 		}
 	}
-
-	recoveryState.steps = newSteps
-	m.warnOfStuckStartLocked() // about replicas that never finished starting
-
-	// Add the order for replicas whose files are intact, but which may be missing messages.
-	orders.Resync = m.planResyncLocked()
-	orders.Verify = m.streamsToVerifyLocked()
-	m.planMetadataRestartLocked(&orders)
-	m.postponeRestartsForConfigLocked()
+	m.recovery.steps = steps
+	m.warnOfStuckStartLocked()
 
 	// A stopping server closes its streams, which changes the plan. So while it stops for a repair, keep the previous
 	// orders that the new plan would withdraw.
 	for name, order := range m.ordersToKeepLocked(now) {
-		if orders.Streams[name].Action == "" {
-			setOrder(name, order)
+		if byStream[name].Action == "" {
+			byStream[name] = order
 		}
 	}
+
+	orders := storecheck.Orders{Resync: m.planResyncLocked(), Verify: m.streamsToVerifyLocked()}
+	if len(byStream) > 0 {
+		orders.Streams = byStream
+	}
+	m.planMetadataRestartLocked(&orders)
+	m.postponeRestartsForConfigLocked()
 	return orders
 }
 
-// planStreamLocked plans the recovery of one troubled stream, and returns this node's step in that plan. leader is ""
-// if the stream has none. Once the step has been stable for long enough, it adds the warnings and any restart request
-// to m.recovery. If the step then has an action, hasOrder is true, and order is base with that action filled in.
-func (m *Manager) planStreamLocked(
-	name, leader string, base storecheck.Order, now time.Time,
-) (step recoveryStep, order storecheck.Order, hasOrder bool) {
-	state := &m.recovery
+// consumerCheckOrdersLocked returns, by stream, the orders that tell the store check which consumers have been checked
+// for skipped messages. A damage notice with an Exposure asks for that check.
+func (m *Manager) consumerCheckOrdersLocked() map[string]storecheck.Order {
+	byStream := map[string]storecheck.Order{}
+	for _, notice := range m.storeReport.Notices {
+		if notice.Exposure != nil && m.areConsumersCheckedLocked(notice) {
+			skipped := m.recovery.consumerChecks[notice.Stream].Skipped
+			byStream[notice.Stream] = storecheck.Order{FoundAt: notice.FoundAt, ConsumersChecked: true, Skipped: skipped}
+		}
+	}
+	return byStream
+}
+
+// areConsumersCheckedLocked reports whether the consumers of a damaged replica have been checked for skipped messages. A
+// check counts only for the finding that it was made for, which FoundAt identifies.
+func (m *Manager) areConsumersCheckedLocked(notice storecheck.DamageNotice) bool {
+	check := m.recovery.consumerChecks[notice.Stream]
+	return check.ConsumersChecked && check.FoundAt.Equal(notice.FoundAt)
+}
+
+// planStreamLocked plans the recovery of one troubled stream, and returns this node's step in that plan. Once the step
+// has been stable for long enough, it adds the warnings and any restart request to m.recovery, and returns the order
+// that carries out the step. The order has no Action if there is nothing to do yet.
+func (m *Manager) planStreamLocked(name string, hasLeader bool, now time.Time) (recoveryStep, storecheck.Order) {
 	replicas := m.replicaSetLocked(name)
 	notice := m.noticeLocked(name)
 	local := replicas[m.cfg.Node]
 	isAppStream := storecheck.IsAccountStream(name)
-
-	// Make the plan for all nodes.
-	plan := planRecovery(name, replicas)
 	if isAppStream {
-		plan = planAccountRecovery(name, replicas)
-		state.stuckStarts.observe(name, local, notice, leader != "")
+		m.recovery.stuckStarts.observe(name, local, notice, hasLeader)
 	}
 
-	// A routine plan is one during which the stream keeps working. Any other plan must wait while a peer runs no
-	// store check, because that peer's log position is unknown, and it wouldn't do its part.
-	if !plan.isRoutine && m.hasPeerWithoutStoreCheckLocked() {
-		plan = recoveryPlan{isWaiting: !replicas.hasLeader()}
-	}
-
-	// Act only once this node's step has been stable for a while. step starts with the previous step's time, so
-	// that comparing the two shows only real changes.
-	step = recoveryStep{
-		action: plan.actions[m.cfg.Node], isWaiting: plan.isWaiting, isLost: plan.isLost, since: state.steps[name].since,
-	}
-	if step != state.steps[name] || step.since.IsZero() {
-		step.since = now
-	}
+	plan := m.planForAllNodesLocked(name, replicas)
+	step := m.recovery.steps[name].next(plan, m.cfg.Node, now)
 	if now.Sub(step.since) < step.delay(local, plan) {
-		return step, base, false
+		return step, storecheck.Order{}
 	}
 
 	m.warnOfStepLocked(name, step, replicas)
 	if step.action == "" {
-		return step, base, false
+		return step, storecheck.Order{}
 	}
 
-	order = base
-	order.FoundAt = notice.FoundAt
-	order.Action = step.action
+	order := storecheck.Order{FoundAt: notice.FoundAt, Action: step.action}
 	if local.State == replicaStalled {
 		order.Index = local.Position.Index // where the replica's Raft log ends
 	}
 
-	isNewOrder := state.orders.Streams[name].Action != step.action
+	isNewOrder := m.recovery.orders.Streams[name].Action != step.action
 	if isNewOrder && !plan.isRoutine {
 		m.cfg.Log.Warn("the nodes recover a stream that has fewer than two good copies",
 			"stream", name, "step", step.action, "copies", replicas)
@@ -386,9 +378,33 @@ func (m *Manager) planStreamLocked(
 	if isAppStream && !mayRestartForAccount(notice, step.action, plan, replicas, m.hasOnlyCopyInMemory) {
 		m.warnOfManualRestartLocked(name, step.action, plan)
 	} else if need, isDue := restartFor(name, notice, step.action, plan, replicas, now); isDue {
-		state.restartNeeds = append(state.restartNeeds, need)
+		m.recovery.restartNeeds = append(m.recovery.restartNeeds, need)
 	}
-	return step, order, true
+	return step, order
+}
+
+// planForAllNodesLocked returns what each node should do now to recover the named stream.
+func (m *Manager) planForAllNodesLocked(name string, replicas replicaSet) recoveryPlan {
+	plan := planRecovery(name, replicas)
+	if storecheck.IsAccountStream(name) {
+		plan = planAccountRecovery(name, replicas)
+	}
+
+	// A routine plan is one during which the stream keeps working. Any other plan must wait while a peer runs no
+	// store check, because that peer's log position is unknown, and it wouldn't do its part.
+	if !plan.isRoutine && m.hasPeerWithoutStoreCheckLocked() {
+		return recoveryPlan{isWaiting: !replicas.hasLeader()}
+	}
+	return plan
+}
+
+// next returns node's step in plan. If that is the same as the previous step s, it keeps the time at which s began.
+func (s recoveryStep) next(plan recoveryPlan, node string, now time.Time) recoveryStep {
+	step := recoveryStep{action: plan.actions[node], isWaiting: plan.isWaiting, isLost: plan.isLost, since: s.since}
+	if step != s || s.since.IsZero() {
+		step.since = now
+	}
+	return step
 }
 
 // ordersToKeepLocked returns the previous orders that must stay in force while the server is stopping for a repair. A

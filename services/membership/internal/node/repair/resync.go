@@ -99,52 +99,58 @@ type suspectMonitor struct {
 	peerHadLoss  map[string]bool // by stream ID: a peer has been missing messages since all replicas were last equal
 
 	previousSuspectCount                             int
-	timersResetAt, peersServingSince, peersDownSince time.Time // see gatherFactsLocked
+	timersResetAt, peersServingSince, peersDownSince time.Time // see updateTimers
 	listCompletedAt, nextStepDownAt                  time.Time // when all suspects were known; the earliest retry of a failed step-down
 }
 
 // monitorSuspects finds and resyncs the local replicas that may be missing messages (suspects), until ctx is canceled.
-// In each pass it polls the server if necessary, decides what to do, and hands over leadership of the suspects.
 func (m *Manager) monitorSuspects(ctx context.Context) {
 	monitor := suspectMonitor{peerHadLoss: map[string]bool{}}
-	for pause := minSuspectPollPause; stream.Pause(ctx, pause) == nil; {
-		pause = recoveryInterval // one second, the normal pause
-		serverID := m.cfg.Conn.ConnectedServerId()
-		if serverID == "" { // the server is down
-			continue
-		}
+	pause := minSuspectPollPause
+	for stream.Pause(ctx, pause) == nil {
+		pause = m.checkSuspects(ctx, &monitor)
+	}
+}
 
-		began := m.cfg.Now()
-		needsFastPoll, isPollDue := m.preparePoll(&monitor, serverID, began)
-		var err error
-		if isPollDue {
-			err = monitor.pollStreams(ctx, m.cfg.Monitor, began)
-		}
+// checkSuspects polls the server if necessary, decides what to do about the suspects, and hands over their leadership.
+// It returns the pause until the next check.
+func (m *Manager) checkSuspects(ctx context.Context, monitor *suspectMonitor) (pause time.Duration) {
+	serverID := m.cfg.Conn.ConnectedServerId()
+	if serverID == "" { // the server is down
+		return recoveryInterval
+	}
 
-		if needsFastPoll {
-			// While there are suspects or comparisons, pause for a multiple of the time that the poll took, because
-			// applications control how much there is to read. Keep the pause between a quarter of a second and two
-			// seconds.
-			pause = min(max(minSuspectPollPause, pollPauseFactor*m.cfg.Now().Sub(began)), reporting.CheckInterval)
-		}
+	began := m.cfg.Now()
+	needsFastPoll := m.preparePoll(monitor, serverID, began)
+	hasPolled := false
+	if needsFastPoll || monitor.isPollDue(began) {
+		err := monitor.pollStreams(ctx, m.cfg.Monitor, began)
+		hasPolled = err == nil
+	}
 
-		m.decideResync(&monitor)
+	pause = recoveryInterval
+	if needsFastPoll {
+		// Pause for a multiple of the time that the poll took, because applications control how much there is to read.
+		pause = min(max(minSuspectPollPause, pollPauseFactor*m.cfg.Now().Sub(began)), reporting.CheckInterval)
+	}
 
-		// Hand over leadership, but only right after a successful poll. If that fails, delay the next attempt, because
-		// each one adds a login to the audit log.
-		if isPollDue && err == nil && began.After(monitor.nextStepDownAt) &&
-			m.stepDownSuspects(ctx, &monitor) != nil { // makes the attempt, and returns its error
+	m.decideResync(monitor)
+
+	// Hand over leadership, but only right after a successful poll. If that fails, delay the next attempt, because each
+	// one adds a login to the audit log.
+	if hasPolled && began.After(monitor.nextStepDownAt) {
+		if err := m.stepDownSuspects(ctx, monitor); err != nil {
 			monitor.nextStepDownAt = m.cfg.Now().Add(reporting.CheckInterval)
 		}
 	}
+	return pause
 }
 
 // preparePoll begins a pass of the search for local replicas that may be missing messages (suspects). It brings monitor
 // up to date with the server's ID, the state of its store, and the message counts of all nodes.
 //
-// needsFastPoll means that something is going on, so the passes should be frequent. isPollDue means that this pass
-// should fetch the details of the streams from the server.
-func (m *Manager) preparePoll(monitor *suspectMonitor, serverID string, now time.Time) (needsFastPoll, isPollDue bool) {
+// needsFastPoll means that something is going on, so the passes should be frequent.
+func (m *Manager) preparePoll(monitor *suspectMonitor, serverID string, now time.Time) (needsFastPoll bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
@@ -165,16 +171,14 @@ func (m *Manager) preparePoll(monitor *suspectMonitor, serverID string, now time
 	}
 
 	monitor.endangered = m.endangeredStreamsLocked()
-	needsFastPoll = len(monitor.Suspects)+len(monitor.endangered) > 0 ||
+	return len(monitor.Suspects)+len(monitor.endangered) > 0 ||
 		monitor.storeState.IsResyncing() || // replicas are being copied again
 		m.needsRoundsLocked() // replicas are being compared
+}
 
-	isUnpolled := func(id string) bool { _, wasPolled := monitor.streams[id]; return !wasPolled }
-
-	// A poll is due in any of three cases.
-	return needsFastPoll, needsFastPoll || // something is going on
-		now.Sub(monitor.polledAt) >= reporting.StatsInterval || // the normal interval has passed
-		slices.ContainsFunc(monitor.watchedStreams(), isUnpolled) // a stream of interest hasn't been fetched yet
+// isPollDue reports whether the normal interval between two polls has passed, or a watched stream hasn't been fetched yet.
+func (m *suspectMonitor) isPollDue(now time.Time) bool {
+	return now.Sub(m.polledAt) >= reporting.StatsInterval || slices.ContainsFunc(m.watchedStreams(), m.isUnlisted)
 }
 
 // resetIfChanged records the current server ID and the store's resync state. m tracks the local replicas that may be
@@ -233,7 +237,8 @@ func (m *suspectMonitor) watchedStreams() []string {
 	return slices.Compact(ids)
 }
 
-func (m *suspectMonitor) isGone(id string) bool {
+// isUnlisted reports whether the last poll returned no stream with this ID.
+func (m *suspectMonitor) isUnlisted(id string) bool {
 	_, exists := m.streams[id]
 	return !exists
 }
@@ -257,53 +262,40 @@ func (m *Manager) decideResync(monitor *suspectMonitor) {
 	facts, peerLostStore := m.gatherFactsLocked(monitor, now)
 	facts.CanRestart = facts.CanRestart && isKnownServer // the store check must support this server version
 
-	// The server is about to stop if an operator has asked for the resync, or if this node has left service for it.
-	isStopping := facts.IsRequested || m.outOfServiceFor == condition.RestartToCopy
-
-	// A stopping server closes its streams, which would change the order. So keep the previous decision, as long as it
-	// is still valid.
-	if m.resync.ShouldReplace && isStopping && // it was to replace replicas, and that is under way
-		facts.PeersServing && // both peers are still there to copy from
-		monitor.IsListComplete && m.resync.order.AppliesTo(&monitor.storeState) { // the suspects are known, and the files haven't changed
+	if m.mustKeepDecisionLocked(monitor, facts) {
 		return
 	}
 
-	// Judge each suspect, and then decide for the whole node.
 	toReplace := m.judgeSuspectsLocked(monitor, findings.comparisons, &facts, now)
-	result := resyncResult{Decision: suspect.Decide(facts), order: monitor.newOrder()}
+	decision := suspect.Decide(facts)
 
 	// If a suspect can't be compared at this moment, facts.Verdicts counts its previous verdict, but toReplace leaves
 	// it out. An old verdict isn't enough to discard files, so wait.
 	//
 	// Also wait while the server lacks consumers, because it would drop the same messages from a new copy.
 	if len(toReplace) < facts.Verdicts[suspect.Replace] || m.assignments().Lacks {
-		result.ShouldReplace = false
-		result.ShouldRestart = false
+		decision.ShouldReplace = false
+		decision.ShouldRestart = false
 	}
 
-	// Complete the order. Status is nil only if the list of suspects is complete and empty.
-	result.order.HasNoSuspects = result.Status == nil
+	order := monitor.newOrder()
+	order.HasNoSuspects = decision.Status == nil // nil only if the list of suspects is complete and empty
+	if decision.ShouldReplace {
+		monitor.addReplacements(order, toReplace, now)
+	}
 
 	// When the resync finishes, its old files can go. Keep them if a peer is down or has lost its store, or has more
 	// messages than a new copy, because they may be the last copy.
-	result.order.DeleteOldFiles = result.order.Finish && facts.PeersServing && !peerLostStore &&
-		!findings.mayLackMessages(monitor.storeState.SafeCopies)
-	if result.ShouldReplace {
-		result.order.Replace = toReplace
-		result.order.IssuedAt = now.UTC().Truncate(reporting.StatsInterval) // rounded, because each changed order wakes up the store check
-		if facts.IsEmptyStart {
-			result.order.CompleteStreams = slices.Clone(monitor.verifiedStreams)
-		}
-	}
+	mayBeLastCopy := !facts.PeersServing || peerLostStore || findings.mayLackMessages(monitor.storeState.SafeCopies)
+	order.DeleteOldFiles = order.Finish && !mayBeLastCopy
 
-	// Add the replicas that shouldn't lead or be copied from, and the warnings.
+	result := resyncResult{Decision: decision, order: order}
 	m.listUnfitReplicasLocked(&result, monitor, findings.comparisons)
 	result.warnings = slices.Concat(
 		m.missingMessageWarningsLocked(monitor, findings.comparisons, result.Status),
 		reporting.LimitWarnings(findings.warnings),
 		skipWarnings(m.cfg.Node, monitor.storeState.SkipsWith(monitor.skips)),
 	)
-
 	m.setResyncResultLocked(result)
 	m.updateRejoinCheckLocked(monitor, now)
 
@@ -312,6 +304,27 @@ func (m *Manager) decideResync(monitor *suspectMonitor) {
 	m.rounds.isNeeded = findings.isUnsettled || result.isResyncing() || (facts.IsRequested && result.Status != nil)
 	if m.rounds.isNeeded {
 		wake(m.roundDue)
+	}
+}
+
+// mustKeepDecisionLocked reports whether the server is about to stop for the previous decision to replace replicas, and
+// that decision is still valid. A stopping server closes its streams, so a new decision would change the order.
+func (m *Manager) mustKeepDecisionLocked(monitor *suspectMonitor, facts suspect.Facts) bool {
+	// The server is about to stop if an operator has asked for the resync, or if this node has left service for it.
+	isStopping := facts.IsRequested || m.outOfServiceFor == condition.RestartToCopy
+
+	isStillValid := facts.PeersServing && // both peers are still there to copy from
+		monitor.IsListComplete && // the suspects are known
+		m.resync.order.AppliesTo(&monitor.storeState) // the files haven't changed
+	return m.resync.ShouldReplace && isStopping && isStillValid
+}
+
+// addReplacements makes order replace the given replicas, a map from stream ID to Raft group name.
+func (m *suspectMonitor) addReplacements(order *storecheck.ResyncOrder, replicas map[string]string, now time.Time) {
+	order.Replace = replicas
+	order.IssuedAt = now.UTC().Truncate(reporting.StatsInterval) // rounded, because each changed order wakes up the store check
+	if m.storeState.IsEmptyStart() {
+		order.CompleteStreams = slices.Clone(m.verifiedStreams)
 	}
 }
 
@@ -328,49 +341,15 @@ func (m *Manager) setResyncResultLocked(result resyncResult) {
 }
 
 // gatherFactsLocked collects the inputs for deciding whether to resync the local replicas that may be missing messages
-// (suspects), except for the verdicts and the disk space. peerLostStore means that a peer has started with an empty
-// store during this node's resync.
-//
-// It also updates three timers, which limit how long a resync may wait and hold up restarts of other nodes. Each is
-// stored as its start time, so setting it to now resets it:
-//
-//   - peersServingSince runs while both peers are in service.
-//   - peersDownSince runs while they aren't.
-//   - listCompletedAt runs once all suspects have been identified.
+// (suspects), except for the verdicts and the disk space. It also updates the monitor's timers. peerLostStore means that
+// a peer has started with an empty store during this node's resync.
 func (m *Manager) gatherFactsLocked(monitor *suspectMonitor, now time.Time) (facts suspect.Facts, peerLostStore bool) {
 	store := &monitor.storeState
 	facts, peerLostStore = m.describePeersLocked(store, now)
-
-	// A new suspect resets the first and the third timer. If earlier suspects remain, allow that only once per
-	// minTimerResetInterval, so that a series of new suspects can't prolong the wait forever.
-	isFirstSuspect := monitor.previousSuspectCount == 0 && !store.IsResyncing()
-	if len(monitor.Suspects) > monitor.previousSuspectCount && monitor.IsListComplete &&
-		(isFirstSuspect || now.Sub(monitor.timersResetAt) > minTimerResetInterval) {
-		monitor.timersResetAt = now
-		monitor.peersServingSince = now
-		monitor.listCompletedAt = now
-	}
-	monitor.previousSuspectCount = len(monitor.Suspects)
-
-	// Start the timer for the complete list.
-	if monitor.IsListComplete && monitor.listCompletedAt.IsZero() {
-		monitor.listCompletedAt = now
-	}
-
-	// Hold the "peers down" timer at zero while they are serving.
-	if facts.PeersServing || monitor.peersDownSince.IsZero() {
-		monitor.peersDownSince = now
-	}
-
-	// Hold the "peers serving" timer at zero while a peer is down, or while a new node hasn't been assigned its
-	// replicas. The time limit protects against applications that prolong a resync, and they can't cause these two
-	// delays.
-	if !facts.PeersServing || (store.IsEmptyStart() && !monitor.HasJoined) {
-		monitor.peersServingSince = now
-	}
-
 	facts.IsEmptyStart = store.IsEmptyStart()
 	facts.IsListComplete = monitor.IsListComplete
+
+	monitor.updateTimers(facts.PeersServing, now)
 	facts.WaitedFor = now.Sub(monitor.peersServingSince)
 	facts.ComparedFor = min(facts.WaitedFor, now.Sub(monitor.listCompletedAt))
 	facts.PeersDownFor = now.Sub(monitor.peersDownSince)
@@ -392,6 +371,40 @@ func (m *Manager) gatherFactsLocked(monitor *suspectMonitor, now time.Time) (fac
 	facts.CanRestart = m.cfg.CanRestartServer && isCheckWorking && !m.storeReport.HasFailedAtStart
 	facts.HasOnlyCopyInMemory = m.hasOnlyCopyInMemory
 	return facts, peerLostStore
+}
+
+// updateTimers advances the three timers that limit how long a resync may wait and hold up restarts of other nodes.
+// Each is stored as its start time, so setting it to now resets it:
+//
+//   - peersServingSince runs while both peers are in service.
+//   - peersDownSince runs while they aren't.
+//   - listCompletedAt runs once all suspects have been identified.
+func (m *suspectMonitor) updateTimers(arePeersServing bool, now time.Time) {
+	// A new suspect starts the wait afresh. If earlier suspects remain, allow that only once per minTimerResetInterval,
+	// so that a series of new suspects can't prolong the wait forever.
+	hasNewSuspect := m.IsListComplete && len(m.Suspects) > m.previousSuspectCount
+	isFirstSuspect := m.previousSuspectCount == 0 && !m.storeState.IsResyncing()
+	if hasNewSuspect && (isFirstSuspect || now.Sub(m.timersResetAt) > minTimerResetInterval) {
+		m.timersResetAt = now
+		m.peersServingSince = now
+		m.listCompletedAt = now
+	}
+	m.previousSuspectCount = len(m.Suspects)
+
+	if m.IsListComplete && m.listCompletedAt.IsZero() {
+		m.listCompletedAt = now
+	}
+	if arePeersServing || m.peersDownSince.IsZero() {
+		m.peersDownSince = now
+	}
+
+	// Hold the "peers serving" timer at zero while a peer is down, or while a new node hasn't been assigned its
+	// replicas. The time limit protects against applications that prolong a resync, and they can't cause these two
+	// delays.
+	awaitsReplicas := m.storeState.IsEmptyStart() && !m.HasJoined
+	if !arePeersServing || awaitsReplicas {
+		m.peersServingSince = now
+	}
 }
 
 // describePeersLocked works out whether the peers are a safe source for a resync, which replaces local replicas with
@@ -543,8 +556,14 @@ func (m *Manager) listUnfitReplicasLocked(
 		}
 
 		mustNotLead := isSuspect || (len(monitor.endangered) > 0 && monitor.streams[id].HasInterestRetention())
-		if nodes := m.chooseSuccessorsLocked(monitor.streams[id], comparisons[id], mustNotLead); len(nodes) > 0 {
-			result.successors[id] = nodes
+		var successors []string
+		if mustNotLead {
+			successors = m.chooseSuccessorsLocked(monitor.streams[id], comparisons[id])
+		} else if fuller := comparisons[id].FullerPeer(); fuller != "" {
+			successors = []string{fuller} // the local replica isn't a suspect, but that peer has more messages
+		}
+		if len(successors) > 0 {
+			result.successors[id] = successors
 		}
 	}
 }

@@ -1,14 +1,10 @@
 package repair
 
 import (
-	"cmp"
 	"context"
-	"fmt"
 	"slices"
-	"sync"
 
 	"unibus.internal/bus"
-	"unibus.internal/services/membership/internal/node/reporting"
 	"unibus.internal/services/membership/internal/node/suspect"
 )
 
@@ -30,20 +26,9 @@ func (m *Manager) stepDownSuspects(ctx context.Context, monitor *suspectMonitor)
 	return lastErr
 }
 
-// chooseSuccessorsLocked returns the nodes that should lead stream s instead of this one, best first. isSuspect means
-// that the local replica may be missing messages. There are three cases:
-//
-//   - It isn't a suspect, but a peer has more messages. The result is that peer.
-//   - It isn't a suspect, and no peer has more. The result is empty, so this node keeps leading.
-//   - It is a suspect. The result is every peer whose replica has no known problem.
-func (m *Manager) chooseSuccessorsLocked(s suspect.Stream, comparison suspect.Comparison, isSuspect bool) []string {
-	if fuller := comparison.FullerPeer(); !isSuspect && fuller != "" {
-		return []string{fuller}
-	}
-	if !isSuspect {
-		return nil
-	}
-
+// chooseSuccessorsLocked returns the nodes that should lead stream s instead of this one, whose replica may be missing
+// messages. Those are the peers whose replica has no known problem, best first.
+func (m *Manager) chooseSuccessorsLocked(s suspect.Stream, comparison suspect.Comparison) []string {
 	nodes := slices.DeleteFunc(s.Group.PeerNames(), func(node string) bool {
 		// Skip a peer that is still copying messages. Raft may call it current, but it can't win the election, and each
 		// attempt would interrupt its copy.
@@ -72,30 +57,9 @@ func (m *Manager) planHandovers(monitor *suspectMonitor) map[bus.AppAccount][]ha
 		}
 
 		for _, c := range s.Consumers {
-			addIfLeading("$JS.API.CONSUMER.LEADER.STEPDOWN."+s.Name+"."+c.Name, c.Group)
+			addIfLeading(consumerStepDownPrefix+s.Name+"."+c.Name, c.Group)
 		}
 		addIfLeading(streamStepDownPrefix+s.Name, s.Group)
 	}
 	return byAccount
-}
-
-// handOver logs in to an application account and sends the step-down requests, returning the first error. It sends them
-// concurrently, because the loss of another node can make this one the leader of many groups at the same moment.
-func (m *Manager) handOver(ctx context.Context, account bus.AppAccount, handovers []handover) error {
-	nc, err := m.cfg.DialAccount(account)
-	if err != nil {
-		return fmt.Errorf("log in to the account: %w", err)
-	}
-	defer nc.Close()
-
-	ctx, cancel := context.WithTimeout(ctx, reporting.CheckTimeout)
-	defer cancel()
-
-	errs := make([]error, len(handovers))
-	var wg sync.WaitGroup
-	for i, h := range handovers {
-		wg.Go(func() { errs[i] = h.request(ctx, nc) })
-	}
-	wg.Wait()
-	return cmp.Or(errs...)
 }

@@ -99,7 +99,7 @@ func (m *Manager) checkDifferencesLocked(monitor *suspectMonitor, now time.Time)
 
 	// Forget a loss once all replicas are equal again, or the stream is deleted.
 	maps.DeleteFunc(monitor.peerHadLoss, func(id string, _ bool) bool {
-		return findings.comparisons[id].AreAllEqual() || monitor.isGone(id)
+		return findings.comparisons[id].AreAllEqual() || monitor.isUnlisted(id)
 	})
 
 	// Track consumer leaders, because a consumer led by an incomplete replica may skip messages.
@@ -172,11 +172,11 @@ func (m *Manager) updateRejoinCheckLocked(monitor *suspectMonitor, now time.Time
 		// peers. The three limits each include this node, hence the -1.
 		peerReplicas := min(replica.Replicas, stream.Replicas, livePeers+1) - 1
 
-		// IsCompared also records the replica's progress, so it comes first, to be called even if allCompared is
-		// already false.
-		allCompared = monitor.rejoin.IsCompared(
-			key, m.compareWithPeersLocked(key, replica.ID, expiry, now), peerReplicas, expiry,
-		) && allCompared
+		// IsCompared also records the replica's progress, so call it even if allCompared is already false.
+		comparison := m.compareWithPeersLocked(key, replica.ID, expiry, now)
+		if !monitor.rejoin.IsCompared(key, comparison, peerReplicas, expiry) {
+			allCompared = false
+		}
 	}
 
 	if allCompared || monitor.rejoin.HasTimedOut(now) {

@@ -112,23 +112,24 @@ func Decide(f Facts) Decision {
 	case f.suspectCount() == 0:
 		return Decision{}
 	case !f.PeersServing && f.PeersDownFor < peerReportDelay: // the peers' reports may just not have arrived yet
-		return Decision{Status: f.newStatus("it asks the other nodes", waitCommand, true /* blocksRestarts */)}
+		return Decision{Status: f.blockingStatus("it asks the other nodes", waitCommand)}
 	case !f.PeersServing: // a peer is down
-		return Decision{Status: f.newStatus(condition.AwaitsPeersSuffix, statusCommand,
-			f.IsEmptyStart || f.PeersDownFor < peerTimeout /* blocksRestarts */)}
+		status := f.newStatus(condition.AwaitsPeersSuffix, statusCommand)
+		status.BlocksRestarts = f.IsEmptyStart || f.PeersDownFor < peerTimeout
+		return Decision{Status: status}
 	case awaitsVerdicts:
 		return Decision{Status: f.waitingStatus("it compares them")}
 
 	case isReplaceable && f.IsRequested: // an operator has asked for this, and restarts the server
-		return Decision{Status: f.newStatus("the next start of its server copies them again", f.resyncCommand(), true /* blocksRestarts */), ShouldReplace: true}
+		return Decision{Status: f.blockingStatus("the next start of its server copies them again", f.resyncCommand()), ShouldReplace: true}
 
 	// Two nodes have started with an empty store. No application can cause this, so leave it to an operator. Restarting
 	// the third node would leave only incomplete replicas to lead.
 	case f.IsEmptyStart && f.PeerStartedEmpty && f.Verdicts[Replace]+f.Verdicts[NoSafeSource] > 0:
-		return Decision{Status: f.newStatus("another node began empty too", f.resyncCommand(), true /* blocksRestarts */)}
+		return Decision{Status: f.blockingStatus("another node began empty too", f.resyncCommand())}
 
 	case isReplaceable && f.restartBlocker() != "": // for example, the server has restarted too often today
-		return Decision{Status: f.newStatus(f.restartBlocker(), f.resyncCommand(), false /* blocksRestarts */)}
+		return Decision{Status: f.newStatus(f.restartBlocker(), f.resyncCommand())}
 	case isReplaceable:
 		return Decision{Status: f.waitingStatus("its server restarts to copy them again"), ShouldReplace: true, ShouldRestart: true}
 	}
@@ -141,29 +142,40 @@ func (f Facts) statusWithoutReplacement() *Status {
 	case f.Verdicts[Copying] > 0:
 		return f.waitingStatus("it copies them")
 	case f.Verdicts[Undecided] > 0:
-		return f.newStatus("their replicas cannot be compared yet", deepCheckCommand, f.WaitedFor < maxReadinessWait)
+		status := f.waitingStatus("their replicas cannot be compared yet")
+		status.Next = deepCheckCommand
+		return status
 	case f.Verdicts[NoSafeSource] > 0 && f.IsEmptyStart:
-		return f.newStatus("the replicas of the other nodes may lack some too", deepCheckCommand, false)
+		return f.newStatus("the replicas of the other nodes may lack some too", deepCheckCommand)
 	case f.Verdicts[NoSafeSource] > 0:
-		return f.newStatus("the replicas of the other nodes may lack some too", f.resyncCommand(), false)
+		return f.newStatus("the replicas of the other nodes may lack some too", f.resyncCommand())
 	case f.Verdicts[WouldRewindConsumer] > 0:
-		return f.newStatus("a new copy would make a consumer with one replica repeat its messages", f.resyncCommand(), false)
+		return f.newStatus("a new copy would make a consumer with one replica repeat its messages", f.resyncCommand())
 	}
 
 	// Only Irreplaceable suspects remain.
 	const why = "they are in memory or don't have exactly three replicas, so this lasts until their older messages are consumed"
-	return f.newStatus(why, deepCheckCommand, false)
+	return f.newStatus(why, deepCheckCommand)
 }
 
-// newStatus returns a status that reads like "2 of its replicas may lack messages; it compares them". blocksRestarts
-// means that no other node should restart yet.
-func (f Facts) newStatus(reason, nextCommand string, blocksRestarts bool) *Status {
-	return &Status{What: f.describeCause() + "; " + reason, Next: nextCommand, BlocksRestarts: blocksRestarts, IsWarning: f.suspectCount() > 0}
+// newStatus returns a status that reads like "2 of its replicas may lack messages; it compares them". It doesn't keep
+// other nodes from restarting.
+func (f Facts) newStatus(reason, nextCommand string) *Status {
+	return &Status{What: f.describeCause() + "; " + reason, Next: nextCommand, IsWarning: f.suspectCount() > 0}
+}
+
+// blockingStatus returns a status which also says that no other node should restart yet.
+func (f Facts) blockingStatus(reason, nextCommand string) *Status {
+	status := f.newStatus(reason, nextCommand)
+	status.BlocksRestarts = true
+	return status
 }
 
 // waitingStatus returns a status that tells the operator to wait. It blocks restarts only up to maxReadinessWait.
 func (f Facts) waitingStatus(reason string) *Status {
-	return f.newStatus(reason, waitCommand, f.WaitedFor < maxReadinessWait)
+	status := f.newStatus(reason, waitCommand)
+	status.BlocksRestarts = f.WaitedFor < maxReadinessWait
+	return status
 }
 
 // resyncCommand returns the command with which an operator has the node's suspects replaced.

@@ -121,24 +121,7 @@ func (t *Tracker) Refresh(
 		return nil, err
 	}
 
-	// Two things must have happened before the server's list of streams is complete. Each flag stays set once it is
-	// true.
-	//
-	// First, a server that started empty must have been assigned its replicas (HasJoined). Normally a replica of a
-	// control-plane stream shows that. Don't wait for one if there are no application accounts (accounts always
-	// includes that of the rooms), or if the cluster is so large that this server may never get one.
-	hasOnlyRooms := len(accounts) == 1
-	needsNoReplica := meta.isActive() && (hasOnlyRooms || meta.Size > stream.Replicas)
-	t.HasJoined = t.HasJoined || needsNoReplica || !resync.IsEmptyStart() || hasControlReplica(ctx, server)
-
-	// Second, the server must have created the streams and consumers in the meta log, the Raft log that lists them. The
-	// target is the log as it was when the server became a working (active) member of the meta group.
-	t.hasCreatedAll = t.hasCreatedAll || meta.hasAppliedLogOf(t.metaWhenActivated)
-
-	// Keep that target fixed for as long as the server stays active.
-	if !t.metaWhenActivated.isActive() || !meta.isActive() {
-		t.metaWhenActivated = meta
-	}
+	t.trackStartup(ctx, server, resync, meta, len(accounts))
 
 	if t.IsListComplete {
 		accounts = accountsWithStreams(slices.AppendSeq(slices.Clone(extraIDs), maps.Keys(t.Suspects)), accounts)
@@ -150,8 +133,31 @@ func (t *Tracker) Refresh(
 
 	// A server that is shutting down closes its streams while it still responds, so check its state again.
 	metaAfter, err := readMeta(ctx, server)
-	t.update(streams, err == nil && t.HasJoined && t.hasCreatedAll && metaAfter.isActive() /* isPollComplete */, resync, now)
+	isPollComplete := err == nil && t.HasJoined && t.hasCreatedAll && metaAfter.isActive()
+	t.update(streams, isPollComplete, resync, now)
 	return streams, nil
+}
+
+// trackStartup updates the two flags that must be set before the server's list of streams is complete. Each stays set
+// once it is true. accountCount is the number of the server's accounts, which always includes that of the rooms.
+func (t *Tracker) trackStartup(
+	ctx context.Context, server *sys.Monitor, resync storecheck.ResyncState, meta metaState, accountCount int,
+) {
+	// A server that started empty must have been assigned its replicas. Normally a replica of a control-plane stream
+	// shows that. Don't wait for one if there are no application accounts, or if the cluster is so large that this server
+	// may never get one.
+	hasOnlyRooms := accountCount == 1
+	needsNoReplica := meta.isActive() && (hasOnlyRooms || meta.Size > stream.Replicas)
+	t.HasJoined = t.HasJoined || needsNoReplica || !resync.IsEmptyStart() || hasControlReplica(ctx, server)
+
+	// The server must also have created the streams and consumers in the meta log, the Raft log that lists them. The
+	// target is the log as it was when the server became a working (active) member of the meta group.
+	t.hasCreatedAll = t.hasCreatedAll || meta.hasAppliedLogOf(t.metaWhenActivated)
+
+	// Keep that target fixed for as long as the server stays active.
+	if !t.metaWhenActivated.isActive() || !meta.isActive() {
+		t.metaWhenActivated = meta
+	}
 }
 
 // accountsWithStreams filters natsAccounts, in place, to the accounts that own one of the streams.
