@@ -57,12 +57,7 @@ func (r Run) runServer(ctx context.Context) (Result, error) {
 	}
 	defer os.RemoveAll(portsDir) //nolint:errcheck // it is only a temporary directory
 
-	// Move the listeners with flags, which override every spelling of these settings in the operator's files.
-	server := exec.Command(r.Server, "-c", r.configFile(),
-		"--addr=127.0.0.1", "--port=-1", "--http_port=-1", "--https_port=0", "--profile=0", "--ports_file_dir="+portsDir)
-	server.Stdout, server.Stderr = r.ServerLog, r.ServerLog
-	server.ExtraFiles = []*os.File{storeLock}
-	server.SysProcAttr = dieWithParent()
+	server := r.serverCommand(portsDir, storeLock)
 
 	// The kernel kills the server when the thread that started it exits, so keep that thread.
 	runtime.LockOSThread()
@@ -73,20 +68,7 @@ func (r Run) runServer(ctx context.Context) (Result, error) {
 	}
 	defer r.startGuard(server.Process.Pid)()
 
-	// Wait for the metadata, but no longer than the server runs.
-	running, setExited := context.WithCancelCause(context.WithoutCancel(ctx))
-	go func() { setExited(server.Wait()) }()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	context.AfterFunc(running, cancel)
-	m := &monitor{portsDir: portsDir}
-	result := waitForMetadata(ctx, m)
-
-	if running.Err() != nil {
-		result = Failed
-	} else {
-		r.stopServer(running, server.Process, m)
-	}
+	result, exitErr := r.stopWhenCurrent(ctx, server, &monitor{portsDir: portsDir})
 
 	// The streams hear no leader during the run, so after four seconds they raise their Raft terms. The healthy leaders
 	// would step down if they saw those terms.
@@ -95,9 +77,38 @@ func (r Run) runServer(ctx context.Context) (Result, error) {
 	}
 
 	if !server.ProcessState.Success() {
-		return result, fmt.Errorf("%w: %w", ErrUncleanExit, context.Cause(running))
+		return result, fmt.Errorf("%w: %w", ErrUncleanExit, exitErr)
 	}
 	return result, nil
+}
+
+// serverCommand returns the command for the server of the run. The server writes its ports to portsDir, and inherits
+// storeLock.
+func (r Run) serverCommand(portsDir string, storeLock *os.File) *exec.Cmd {
+	// Move the listeners with flags, which override every spelling of these settings in the operator's files.
+	server := exec.Command(r.Server, "-c", r.configFile(),
+		"--addr=127.0.0.1", "--port=-1", "--http_port=-1", "--https_port=0", "--profile=0", "--ports_file_dir="+portsDir)
+	server.Stdout, server.Stderr = r.ServerLog, r.ServerLog
+	server.ExtraFiles = []*os.File{storeLock}
+	server.SysProcAttr = dieWithParent()
+	return server
+}
+
+// stopWhenCurrent waits for the started server's metadata, but no longer than the server runs, and then stops it. It
+// returns after the server has exited. exitErr says why, if that exit wasn't a success.
+func (r Run) stopWhenCurrent(ctx context.Context, server *exec.Cmd, m *monitor) (result Result, exitErr error) {
+	running, setExited := context.WithCancelCause(context.WithoutCancel(ctx))
+	go func() { setExited(server.Wait()) }()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	context.AfterFunc(running, cancel)
+
+	result = waitForMetadata(ctx, m)
+	if running.Err() != nil {
+		return Failed, context.Cause(running)
+	}
+	r.stopServer(running, server.Process, m)
+	return result, context.Cause(running)
 }
 
 // startGuard guards the server with the given pid in the background. Call wait after the server has exited, so that the

@@ -68,13 +68,7 @@ func (g Guard) Watch(ctx context.Context, pid int, log *slog.Logger) error {
 		jump := jumpBetween(baseline, g.Now())
 		_ = server.Signal(unix.SIGSTOP) // it only fails if the server has exited
 
-		// Ask the peers, starting from a fresh baseline. If the clock jumps again meanwhile, the answer is useless, so
-		// ask again.
-		for baseline = g.Now(); ; baseline = g.Now() {
-			if lastVerdict = g.check(ctx); !hasJumped(baseline, g.Now()) {
-				break
-			}
-		}
+		lastVerdict, baseline = g.checkSteadyClock(ctx)
 
 		// The clock is right now, but was never confirmed before the jump. So the jump was a correction, and the server
 		// has been running with a wrong clock. Record the error, which is the opposite of the jump: a jump of +5 s
@@ -85,6 +79,18 @@ func (g Guard) Watch(ctx context.Context, pid int, log *slog.Logger) error {
 		g.applyVerdict(lastVerdict, server, log) // kills or resumes the server
 	}
 	return nil
+}
+
+// checkSteadyClock asks the peers about the clock, and returns their verdict with the reading of the clock that it
+// applies to. If the clock jumps again meanwhile, the answer is useless, so it asks again.
+func (g Guard) checkSteadyClock(ctx context.Context) (v verdict, baseline time.Time) {
+	for {
+		baseline = g.Now()
+		v = g.check(ctx)
+		if !hasJumped(baseline, g.Now()) {
+			return v, baseline
+		}
+	}
 }
 
 // applyVerdict records the verdict, and then kills the frozen server if the clock is wrong, or else resumes it.

@@ -89,7 +89,7 @@ func (c *replicaCheck) runForAccount(shared *accountsCheck) error {
 	}
 
 	// shouldReread selects the unchanged blocks to verify again, and mayRead limits how many changed ones are read.
-	result, err := c.inspectWithinBudget(r, true /* server stopped */, c.shouldReread, shared.mayRead)
+	result, err := c.inspectWithinBudget(r, serverStopped, c.shouldReread, shared.mayRead)
 	if err != nil {
 		return err
 	}
@@ -201,12 +201,7 @@ func (c *replicaCheck) prepareAccountReplica(result *inspection, shared *account
 		result.needsEndMarker = true
 	}
 
-	// If the crash repair changes any blocks, replace result with a new inspection, so that the saved state matches the
-	// files. The callback asks for no additional blocks to be re-read.
-	changed, err := result.repairAfterCrash()
-	if changed && err == nil {
-		result, err = c.inspectWithinBudget(c.replica, true /* server stopped */, func(*block) bool { return false }, shared.mayRead)
-	}
+	result, err = c.repairCrashAndReinspect(result, shared.mayRead)
 	if err != nil {
 		return err
 	}

@@ -1,7 +1,6 @@
 package storecheck
 
 import (
-	"encoding/json"
 	"errors"
 	"io/fs"
 	"path/filepath"
@@ -16,7 +15,7 @@ import (
 
 // accountInspection is the part of an inspection that applies only to replicas in application accounts.
 type accountInspection struct {
-	// mayRead reports whether to read a new or changed block now. If it is nil, all blocks are read.
+	// mayRead reports whether to read a new or changed block now.
 	mayRead      func(fileInfo) bool
 	storeCreated time.Time // when this node's server first ran on this store; zero if unknown
 
@@ -88,12 +87,7 @@ func (in *inspection) readAccountConfig() (isSettled bool, err error) {
 	}
 
 	// Parse the settings file, unless it is cached and unchanged.
-	config, err := in.appCache.settingsFile.load(filepath.Join(in.streamDir, "meta.inf"), func(data []byte) (c accountConfig, err error) {
-		if json.Unmarshal(data, &c) != nil {
-			err = errBadChecksum
-		}
-		return c, err
-	})
+	config, err := in.appCache.settingsFile.load(filepath.Join(in.streamDir, "meta.inf"), parseSettings[accountConfig])
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, errBadChecksum) { // the server gets the settings from the other nodes
 		in.nextLedger.Blocks = nil
 		in.nextLedger.SyncedSeq = 0
@@ -178,17 +172,11 @@ func (in *inspection) readBlocksWithinBudget(reader blockReader) error {
 		b, isKnown := known[index]
 		b.Index = index
 
-		info, err := stat(filepath.Join(reader.dir, b.name()))
-		isPostponed := err == nil && foundNewestMessage && // it is an older block
-			info != b.File && // it is new or changed
-			account.mayRead != nil && !account.mayRead(info) // the budget is used up
-
-		if err == nil && !isPostponed {
-			_, err = reader.updateBlock(&b)
-		}
+		isPostponed, err := account.readOrPostpone(reader, &b, foundNewestMessage)
 		if errors.Is(err, fs.ErrNotExist) { // the server has just deleted the block
 			continue
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 
@@ -205,6 +193,20 @@ func (in *inspection) readBlocksWithinBudget(reader blockReader) error {
 	slices.Reverse(blocksToSave)
 	in.nextLedger.Blocks = blocksToSave
 	return nil
+}
+
+// readOrPostpone brings b up to date with its file. If mayPostpone is set, it leaves a new or changed file unread once
+// the budget is used up.
+func (a *accountInspection) readOrPostpone(reader blockReader, b *block, mayPostpone bool) (isPostponed bool, err error) {
+	info, err := stat(filepath.Join(reader.dir, b.name()))
+	if err != nil {
+		return false, err
+	}
+	if mayPostpone && info != b.File && !a.mayRead(info) {
+		return true, nil
+	}
+	_, err = reader.updateBlock(b)
+	return false, err
 }
 
 // highest returns the highest sequence number in the blocks that were read.

@@ -113,51 +113,26 @@ func (in *inspection) countLost(b block, finding damage) (messages uint64) {
 // It goes through every way in which the server may have removed them since it wrote the index. If any is possible, the
 // result is false.
 func (in *inspection) isCertainlyLost(indexed indexedBlock, current, previous block) (bool, error) {
-	config := in.account.config
-	indexedAt := time.Unix(0, in.appCache.indexFile.file.ModTime)
-	if !in.serverStopped {
-		indexedAt = indexedAt.Add(-indexDelay) // a running server may have looked at the blocks that much before it wrote the index
-	}
-
-	// First, they may have expired.
-	oldest := sampleMessage{Time: indexed.oldestAt}
-	if previous.FirstAt != 0 { // an application can upload an index with any times in it
-		oldest.Time = min(oldest.Time, previous.FirstAt)
-	}
-	mayHaveExpired := indexed.hasTimers || previous.HasTTL || config.mayHaveExpired(oldest, in.now)
-
-	// Second, the settings may have been rewritten. Unchanged limits prove nothing, because an application may have
-	// lowered them and raised them again, even just after the server started.
-	isReconfigured := in.nextLedger.ConfigModTime >= indexedAt.UnixNano()
-
-	// Third, some removals appear in no Raft log: all those of a stream with one replica, and those of an interest
-	// stream, where each replica removes unwanted messages on its own. Only untouched files rule those out.
-	removesWithoutLog := config.Retention == interestRetention
-	switch {
-	case mayHaveExpired, isReconfigured:
+	if in.mayHaveHitLimits(indexed, previous) {
 		return false, nil
-	case in.raftDir == "": // a single replica has no log to consult
+	}
+
+	// Some removals appear in no Raft log: all those of a stream with one replica, and those of an interest stream, where
+	// each replica removes unwanted messages on its own. Only untouched files rule those out.
+	if in.raftDir == "" {
 		return in.isUntouchedSinceIndex(indexed), nil
-	case removesWithoutLog && !in.isUntouchedSinceIndex(indexed):
+	}
+	removesWithoutLog := in.account.config.Retention == interestRetention
+	if removesWithoutLog && !in.isUntouchedSinceIndex(indexed) {
 		return false, nil
 	}
 
-	// Fourth, the replica may still be copying these messages from the leader, if its index is behind the Raft
-	// snapshot.
-	isCopying := in.account.index.lastSeq < in.snapshot.lastSeq && indexed.newestSeq > in.account.highest()
-
-	// Fifth, the snapshot may show them as removed. Test only the block's oldest and newest message. One of them must
-	// be missing from the file, although the snapshot says that it exists.
-	missing := slices.DeleteFunc([]uint64{indexed.oldestSeq, indexed.newestSeq}, func(seq uint64) bool {
-		return seq <= current.HighestSeq || // still in the file
-			seq > in.snapshot.lastSeq || // too new for the snapshot
-			in.snapshot.isRemoved(seq)
-	})
-	if isCopying || len(missing) == 0 {
+	missing := in.missingDespiteSnapshot(indexed, current)
+	if len(missing) == 0 {
 		return false, nil
 	}
 
-	// Finally, the log entries after the snapshot may have removed them.
+	// The log entries after the snapshot may have removed them.
 	log, err := in.logChanges()
 	if err != nil {
 		return false, err
@@ -168,7 +143,45 @@ func (in *inspection) isCertainlyLost(indexed indexedBlock, current, previous bl
 	if removesWithoutLog && !log.isEmpty() {
 		return false, nil
 	}
-	return slices.ContainsFunc(missing, func(seq uint64) bool { return !log.mayRemove(seq, config.streamConfig) }), nil
+	return slices.ContainsFunc(missing, func(seq uint64) bool { return !log.mayRemove(seq, in.account.config.streamConfig) }), nil
+}
+
+// mayHaveHitLimits reports whether a block's messages may have expired since the server wrote its index, or may have been
+// removed by a change of the stream's limits. indexed is the block's entry in that index, and previous is its file at our
+// last check.
+func (in *inspection) mayHaveHitLimits(indexed indexedBlock, previous block) bool {
+	oldest := sampleMessage{Time: indexed.oldestAt}
+	if previous.FirstAt != 0 { // an application can upload an index with any times in it
+		oldest.Time = min(oldest.Time, previous.FirstAt)
+	}
+	if indexed.hasTimers || previous.HasTTL || in.account.config.mayHaveExpired(oldest, in.now) {
+		return true
+	}
+
+	indexedAt := time.Unix(0, in.appCache.indexFile.file.ModTime)
+	if !in.serverStopped {
+		indexedAt = indexedAt.Add(-indexDelay) // a running server may have looked at the blocks that much before it wrote the index
+	}
+
+	// Any rewrite of the settings counts. Unchanged limits prove nothing, because an application may have lowered them
+	// and raised them again, even just after the server started.
+	return in.nextLedger.ConfigModTime >= indexedAt.UnixNano()
+}
+
+// missingDespiteSnapshot returns messages that a block's file (current) lacks, although the server's index (indexed) and
+// the Raft snapshot say that they exist. It tests only the block's oldest and newest message.
+func (in *inspection) missingDespiteSnapshot(indexed indexedBlock, current block) []uint64 {
+	// The replica may still be copying these messages from the leader, if its index is behind the Raft snapshot.
+	isCopying := in.account.index.lastSeq < in.snapshot.lastSeq && indexed.newestSeq > in.account.highest()
+	if isCopying {
+		return nil
+	}
+
+	return slices.DeleteFunc([]uint64{indexed.oldestSeq, indexed.newestSeq}, func(seq uint64) bool {
+		return seq <= current.HighestSeq || // still in the file
+			seq > in.snapshot.lastSeq || // too new for the snapshot
+			in.snapshot.isRemoved(seq)
+	})
 }
 
 // isEmpty reports whether the log has no operations after the snapshot.
@@ -213,10 +226,10 @@ func (in *inspection) checkSingleReplica() {
 	next := &in.nextLedger.App // the state that this check saves for the next
 	switch {
 	case in.hasRestartedSequence():
-		in.addDamage(PartEmptied, "" /* file */, "it had messages up to %d", in.App.NewestSeq)
+		in.addDamage(PartEmptied, "it had messages up to %d", in.App.NewestSeq)
 		next.NewestSeq = 0
 	case in.wasRecreatedAfterStoreLoss():
-		in.addDamage(PartEmptied, "" /* file */, "the store of this node is newer than the stream")
+		in.addDamage(PartEmptied, "the store of this node is newer than the stream")
 	}
 
 	next.NewestSeq = max(next.NewestSeq, in.account.highest())

@@ -138,48 +138,55 @@ func (w *watcher) chooseAccountRereads(replicas []*replica) func(*block) bool {
 func (w *watcher) inspectAccountReplica(
 	r *replica, notices map[string]DamageNotice, shouldReread func(*block) bool, mayRead func(fileInfo) bool,
 ) (suspect *inspection) {
-	notice := notices[r.id()]
-	if notice.Held { // the replica is stopped until it is repaired
+	if notices[r.id()].Held { // the replica is stopped until it is repaired
 		return nil
 	}
 
-	result, err := w.inspectWithinBudget(r, false /* serverStopped */, shouldReread, mayRead)
-	if err == nil {
-		r.App.Replicas = result.nextLedger.App.Replicas // the number of replicas, as just read from the stream's files
-		if !notice.isAbout(r) {
-			// The notice is for an earlier stream with this name. refreshAccountNotices deals with it.
-			notice = DamageNotice{}
-		}
+	result, err := w.inspectWithinBudget(r, serverRunning, shouldReread, mayRead)
+	if err != nil {
+		w.addAccountError(r, err)
+		return nil
+	}
+	r.App.Replicas = result.nextLedger.App.Replicas // the number of replicas, as just read from the stream's files
 
-		// The cases that don't return go on to save the state.
-		switch {
-		case r.App.Replicas == 0, // the stream is being scaled
-			notice.isAcceptedDamage(result): // the nodes recovered the stream from this replica, despite the damage
-			// Nothing to report.
-		case !r.isRepairable() && !result.hasUnreportedFindings():
-			// Damage that can't be repaired is reported only once.
-		case notice.isVerdictFinal(): // the files are known to be damaged, and no finding could change that
-			return nil
-		case len(result.findings) == 0:
-			// The files are intact. If damaged ones were moved aside earlier and have since been replaced, the notice
-			// forgets them.
-			w.setNoticeIfAny(r.id(), notices, notice.withoutObsoleteQuarantine(result))
-		case notice.State != StateInUse || result.hasDamage(PartMessages) || !r.isRepairable():
-			// Report the damage, unless the replica already awaits a restart for its repair (StateInUse). Even then,
-			// report damaged messages, and damage that has become unrepairable.
-			return result
-		default:
-			// The replica is already awaiting repair, and its messages are intact.
-			return nil
-		}
-		err = w.commitInspection(result)
+	// Ignore a notice for an earlier stream with this name. refreshAccountNotices deals with it.
+	notice := notices[r.id()]
+	if !notice.isAbout(r) {
+		notice = DamageNotice{}
 	}
 
-	// The running server may replace or delete files during an inspection, which isn't an error.
-	if err != nil && !errors.Is(err, errSnapshotChanged) && !errors.Is(err, fs.ErrNotExist) {
-		w.accounts.errs = append(w.accounts.errs, fmt.Errorf("%s: %w", r.id(), err))
+	// The cases that don't return go on to save the state.
+	switch {
+	case r.App.Replicas == 0, // the stream is being scaled
+		notice.isAcceptedDamage(result): // the nodes recovered the stream from this replica, despite the damage
+		// Nothing to report.
+	case !r.isRepairable() && !result.hasUnreportedFindings():
+		// Damage that can't be repaired is reported only once.
+	case notice.isVerdictFinal(): // the files are known to be damaged, and no finding could change that
+		return nil
+	case len(result.findings) == 0:
+		// The files are intact. If damaged ones were moved aside earlier and have since been replaced, the notice
+		// forgets them.
+		w.setNoticeIfAny(r.id(), notices, notice.withoutObsoleteQuarantine(result))
+	case notice.State == StateInUse && r.isRepairable() && !result.hasDamage(PartMessages):
+		// The replica already awaits a restart for its repair, and its messages are intact.
+		return nil
+	default:
+		return result
+	}
+
+	if err := w.commitInspection(result); err != nil {
+		w.addAccountError(r, err)
 	}
 	return nil
+}
+
+// addAccountError adds an error in checking r to w.accounts.errs, unless it only shows that the running server has
+// replaced or deleted files during the inspection.
+func (w *watcher) addAccountError(r *replica, err error) {
+	if !errors.Is(err, errSnapshotChanged) && !errors.Is(err, fs.ErrNotExist) {
+		w.accounts.errs = append(w.accounts.errs, fmt.Errorf("%s: %w", r.id(), err))
+	}
 }
 
 // setNoticeIfAny is like setNotice, but does nothing if n is the zero value.

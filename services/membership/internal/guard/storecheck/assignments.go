@@ -59,7 +59,8 @@ func (m *metadataReader) update() (hasChanged bool, err error) {
 	}
 	if m.replay == nil || m.files.snapshot.file != previous {
 		hasChanged = true
-		if m.replay, err = assignments.NewReplay(m.files.snapshot.index, m.files.snapshot.state); err != nil {
+		m.replay, err = assignments.NewReplay(m.files.snapshot.index, m.files.snapshot.state)
+		if err != nil {
 			return false, err
 		}
 	}

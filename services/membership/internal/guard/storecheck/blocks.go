@@ -73,7 +73,9 @@ func (b *block) hasMessagesIn(after, upTo uint64) bool {
 	return after < upTo && b.Last > after && b.First <= upTo
 }
 
-func rereadAll(*block) bool { return true }
+func rereadAll(*block) bool     { return true }
+func rereadNone(*block) bool    { return false }
+func readAnyFile(fileInfo) bool { return true }
 
 func (b *block) name() string { return strconv.Itoa(b.Index) + ".blk" }
 
@@ -117,6 +119,14 @@ func (r blockReader) update(known []block) (blocks, stale []block, err error) {
 		}
 	}
 	return blocks, stale, nil
+}
+
+// readAllBlocks reads every block file in dir from its beginning, and calls visit with each message. name is the name
+// of the stream or Raft group.
+func readAllBlocks(dir, name string, visit func(*record)) ([]block, error) {
+	reader := blockReader{dir: dir, name: name, shouldReread: rereadAll, visit: func(_ *block, r *record) { visit(r) }}
+	blocks, _, err := reader.update(nil /* known blocks */)
+	return blocks, err
 }
 
 // listBlocks returns the numbers of the block files in a directory, in ascending order.
@@ -176,14 +186,7 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 		dropCache(f)
 	}
 
-	// A larger file may also have been rewritten. To rule that out, check that the last known record is still in place.
-	// b.Valid is the offset at which that record ends, with its checksum.
-	if continued && b.Valid > 0 {
-		var sum [checksumLen]byte
-		_, err := f.ReadAt(sum[:], b.Valid-checksumLen)
-		continued = err == nil && littleEndian.Uint64(sum[:]) == b.Checksum
-	}
-
+	continued = continued && b.hasLastRecordIn(f) // a larger file may also have been rewritten
 	if continued {
 		b.Samples = slices.Clone(b.Samples) // don't modify the caller's copy of the block
 		b.Grown = true                      // the block is due to be verified in full sooner
@@ -193,27 +196,41 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 	}
 
 	b.File = info
+	return continued, r.readNewRecords(b, f)
+}
 
-	// A compressed block is read as a whole, and any other from the end of its known valid records.
+// hasLastRecordIn reports whether the block's last known record, if any, is still in its place in f. b.Valid is the
+// offset at which that record ends, with its checksum.
+func (b *block) hasLastRecordIn(f *os.File) bool {
+	if b.Valid == 0 {
+		return true
+	}
+	var sum [checksumLen]byte
+	_, err := f.ReadAt(sum[:], b.Valid-checksumLen)
+	return err == nil && littleEndian.Uint64(sum[:]) == b.Checksum
+}
+
+// readNewRecords reads block b from its file f: a compressed block as a whole, and any other from the end of its known
+// valid records. Corruption isn't an error, and is recorded in b.Fault.
+func (r blockReader) readNewRecords(b *block, f *os.File) error {
+	var src io.Reader = io.NewSectionReader(f, b.Valid, maxFileLen)
 	if b.Valid == 0 && isCompressed(f) {
 		if !r.decompresses {
-			return continued, errCompressed
+			return errCompressed
 		}
 		b.Compressed = true
-		err = r.readRecords(b, decompress(f, info.Size))
-	} else {
-		err = r.readRecords(b, io.NewSectionReader(f, b.Valid, maxFileLen))
+		src = decompress(f, b.File.Size)
 	}
 
-	switch {
+	switch err := r.readRecords(b, src); {
 	case errors.Is(err, errTorn), errors.Is(err, errBadRecord):
 		b.Fault = err.Error()
-		err = nil
 	case errors.Is(err, syscall.EIO):
 		b.Fault = "the disk cannot read it"
-		err = nil
+	case err != nil:
+		return err
 	}
-	return continued, err
+	return nil
 }
 
 // readRecords reads the records of block b from src, and updates b's summary with them. It calls r.visit for each

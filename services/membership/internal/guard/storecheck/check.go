@@ -34,19 +34,27 @@ func (s *Store) Check(ctx context.Context, rereadTime time.Duration) (changed []
 	if errors.Is(err, fs.ErrNotExist) { // the server has never run
 		return nil, nil
 	}
-	if err == nil {
-		defer unlock()
-		changed, err = s.checkAll(ctx, rereadTime)
+	if err != nil {
+		s.recordFailure(err)
+		return nil, err
 	}
+	defer unlock()
 
-	// Leave any failure in a file for Watch to report.
-	if err == nil {
-		return changed, ignoreMissing(os.Remove(s.failurePath()))
+	changed, err = s.checkAll(ctx, rereadTime)
+	if err != nil {
+		s.recordFailure(err)
+		return changed, err
 	}
-	if s.mkdir(s.stateDir) == nil {
-		_ = atomicfile.Write(s.failurePath(), []byte(firstLine(err)), 0o600, atomicfile.SyncNothing) // the caller logs it too
+	return changed, ignoreMissing(os.Remove(s.failurePath()))
+}
+
+// recordFailure leaves the reason why Check failed in a file, for Watch to report. It ignores its own errors, because
+// the caller of Check logs the reason too.
+func (s *Store) recordFailure(reason error) {
+	if err := s.mkdir(s.stateDir); err != nil {
+		return
 	}
-	return changed, err
+	_ = atomicfile.Write(s.failurePath(), []byte(firstLine(reason)), 0o600, atomicfile.SyncNothing)
 }
 
 // checkAll checks and repairs the whole store while the server is stopped and the store is locked. It returns the
@@ -183,7 +191,7 @@ func (c *replicaCheck) executeOrder() (isDone bool, err error) {
 		return true, c.restoreLog()
 	case notice.Held:
 		// Without an order, it stays stopped. Repeat the move of its files, which may have been interrupted.
-		return true, c.setAside(true /* withLog */)
+		return true, c.setAside(includingLog)
 	}
 
 	// No order applies. Damaged files are put back in use (StateRestored) either by the nodes (ChosenAsSource) or by an
@@ -204,7 +212,7 @@ func (c *replicaCheck) checkStream() error {
 
 	// With known damage, read every block again. result is usable even after an error, and has what was found up to
 	// then.
-	result, err := c.inspect(c.replica, true /* server stopped */, func(b *block) bool {
+	result, err := c.inspect(c.replica, serverStopped, func(b *block) bool {
 		return c.notice.State == StateInUse || c.shouldReread(b)
 	})
 	switch {
@@ -227,12 +235,7 @@ func (c *replicaCheck) checkStream() error {
 // acceptIntact finishes the check of a replica in which no damage was found. It repairs what a crash may have left, and
 // saves the inspected state, against which the next check compares.
 func (c *replicaCheck) acceptIntact(result *inspection) error {
-	// If the crash repair changes any blocks, replace result with a second inspection, so that the saved state matches
-	// the files. The callback asks for no additional blocks to be re-read.
-	changed, err := result.repairAfterCrash()
-	if changed && err == nil {
-		result, err = c.inspect(c.replica, true /* server stopped */, func(*block) bool { return false })
-	}
+	result, err := c.repairCrashAndReinspect(result, readAnyFile)
 	if err != nil {
 		return err
 	}
@@ -258,6 +261,17 @@ func (c *replicaCheck) acceptIntact(result *inspection) error {
 
 	// Save the state and the notice. The notice forgets any quarantined files that have since been replaced.
 	return errors.Join(c.storeNotice(notice.withoutObsoleteQuarantine(result)), c.commitInspection(result))
+}
+
+// repairCrashAndReinspect repairs what a crash may have left in the replica, and returns an inspection that matches its
+// files afterwards. That is result itself, unless the repair has changed any blocks. mayRead limits which changed blocks
+// of an application stream a second inspection reads.
+func (c *replicaCheck) repairCrashAndReinspect(result *inspection, mayRead func(fileInfo) bool) (*inspection, error) {
+	hasChanged, err := result.repairAfterCrash()
+	if err != nil || !hasChanged {
+		return result, err
+	}
+	return c.inspectWithinBudget(c.replica, serverStopped, rereadNone, mayRead)
 }
 
 // repair deals with a corrupt replica while the server is stopped. It fixes index, term and peers files in place, and
@@ -338,7 +352,7 @@ func (c *replicaCheck) keepFiles(result *inspection) error {
 //
 // withLog means that the Raft log is moved along with the messages. The replica is then held: the server doesn't run it
 // until the nodes send an order.
-func (c *replicaCheck) recordQuarantinePlan(result *inspection, withLog bool) (err error) {
+func (c *replicaCheck) recordQuarantinePlan(result *inspection, withLog bool) error {
 	notice := c.notice
 
 	// Describe the messages in notice.Copy, unless it already describes ones from an earlier check that are still
@@ -351,9 +365,11 @@ func (c *replicaCheck) recordQuarantinePlan(result *inspection, withLog bool) (e
 		if result.isAppStream() {
 			notice.RewoundConsumers = describeSingleReplicaConsumers(result.streamDir)
 		}
-		if notice.Copy.Dir, err = c.prepareQuarantineDir(notice.Stream, c.replica.movedPaths(withLog)); err != nil {
+		dir, err := c.prepareQuarantineDir(notice.Stream, c.replica.movedPaths(withLog))
+		if err != nil {
 			return err
 		}
+		notice.Copy.Dir = dir
 	}
 
 	// For the log, record where it ends, so that the nodes can compare it with theirs.
@@ -400,11 +416,11 @@ func (c *replicaCheck) setAside(withLog bool) error {
 // The Raft log is moved aside along with the messages. Its snapshot may list the lost messages as deleted, and the
 // server would then not copy them.
 func (c *replicaCheck) discard() error {
-	dir, err := c.prepareQuarantineDir(c.notice.Stream, c.replica.movedPaths(true /* withLog */))
+	dir, err := c.prepareQuarantineDir(c.notice.Stream, c.replica.movedPaths(includingLog))
 	if err != nil {
 		return err
 	}
-	if err := c.quarantine(c.replica, true /* withLog */, dir); err != nil {
+	if err := c.quarantine(c.replica, includingLog, dir); err != nil {
 		return err
 	}
 	return c.releaseEmpty()

@@ -39,39 +39,46 @@ func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 			return fmt.Errorf("%s has fewer than %d replicas, so this one cannot be replaced", name, stream.Replicas)
 		}
 
-		now := s.now().UTC()
-
-		// The request is recorded as a damage notice. Create one if there is none.
-		if notice.State == "" {
-			notice = DamageNotice{
-				Stream: name, Part: PartMessages, What: "an operator has asked for a new copy", Since: now, Created: r.App.Created,
-			}
-		}
-
-		// Skip a held replica, whose files have already been moved aside.
-		if !notice.Held {
-			notice.State = StateInUse // damaged files await repair
-			notice.Forced = true      // move them aside whatever the check finds
-			notice.FoundAt = now
-			notice.ChosenAsSource = false // forget that the stream was once recovered from them
-			notice.Preserved = false      // and that they were once backed up
-		}
-		marked = notice
-		return s.saveNotice(notice)
+		marked = notice.withMark(name, r, s.now().UTC())
+		return s.saveNotice(marked)
 	})
 	if err != nil || marked.State == "" {
 		return err
 	}
+	return s.waitForReplaceOrder(ctx, name, marked)
+}
 
+// withMark returns the notice for r, the replica of the named stream, with an operator's request to replace it. n is the
+// zero value if the replica has no notice yet.
+func (n DamageNotice) withMark(name string, r *replica, now time.Time) DamageNotice {
+	if n.State == "" {
+		n = DamageNotice{
+			Stream: name, Part: PartMessages, What: "an operator has asked for a new copy", Since: now, Created: r.App.Created,
+		}
+	}
+	if n.Held { // its files have already been moved aside
+		return n
+	}
+
+	n.State = StateInUse // damaged files await repair
+	n.Forced = true      // move them aside whatever the check finds
+	n.FoundAt = now
+	n.ChosenAsSource = false // forget that the stream was once recovered from them
+	n.Preserved = false      // and that they were once backed up
+	return n
+}
+
+// waitForReplaceOrder waits up to orderTimeout until the nodes order the replacement of the named stream's replica, which
+// notice describes. It fails only if ctx is canceled.
+func (s *Store) waitForReplaceOrder(ctx context.Context, name string, notice DamageNotice) error {
 	// If the background check isn't running, no order will come.
 	if _, checkedAt, _ := ReadReport(s.reportPath); s.now().Sub(checkedAt) > 2*maxInterval {
 		return nil
 	}
 
-	// Wait for the order.
 	const pollInterval = 100 * time.Millisecond
 	for waited := time.Duration(0); waited < orderTimeout; waited += pollInterval {
-		if s.readOrders().orderFor(name, marked).Action == ActionReplace {
+		if s.readOrders().orderFor(name, notice).Action == ActionReplace {
 			break
 		}
 		if err := stream.Pause(ctx, pollInterval); err != nil {
@@ -119,49 +126,55 @@ func (s *Store) Clear(ctx context.Context, name string) error {
 // The files stay in use until MarkForQuarantine or Clear is called.
 func (s *Store) RestoreQuarantined(ctx context.Context, name string) error {
 	return s.updateNotice(ctx, name, func(notice DamageNotice, r *replica) error {
-		// Choose the files. If the replica is waiting to be replaced, take those that were moved aside for that.
-		// Otherwise take those from the first time that it was damaged.
-		dir := firstDamageDir
-		if notice.AwaitsReplacement() {
-			dir = notice.Copy.Dir
-		}
-
-		// A directory that can't be read lists no files, so that error is reported here too.
-		files, err := listDir(s.quarantineDir(name, dir))
-		if r == nil || len(files) == 0 {
-			return errors.Join(fmt.Errorf("this node has no quarantined files for %s", name), err)
-		}
-
-		// Record that the old files are in use again, and cancel any repair that is in progress.
-		notice.State = StateRestored
-		notice.Forced = false
-		notice.ChosenAsSource = false
-		notice.Copy = QuarantinedCopy{}
-		notice.Held = false
-		if err := s.saveNotice(notice); err != nil {
-			return err
-		}
-
-		// The Raft log is restored too if it is among the files.
-		withLog := slices.ContainsFunc(files, func(file string) bool { return strings.HasPrefix(file, "raft-") })
-
-		// Let the server run the replica again, in case it was kept stopped.
-		if err := r.releaseHold(); err != nil {
-			return err
-		}
-
-		// The log and the messages belong together, so don't mix old and new. storePaths lists their places in the
-		// store. Move whatever is there now to a spare directory (partialDir), and then move the quarantined files into
-		// those places.
-		storePaths := r.movedPaths(withLog)
-		if err := errors.Join(s.moveAside(name, storePaths, partialDir), s.moveBack(name, storePaths, dir)); err != nil {
-			return err
-		}
-
-		// Reset the saved state, which describes the files that were just moved away.
-		r.forgetFiles(withLog)
-		return errors.Join(s.saveLedger(r), os.Remove(s.quarantineDir(name, dir)))
+		return s.restoreQuarantined(name, notice, r)
 	})
+}
+
+// restoreQuarantined moves the quarantined files of the named stream back into its replica r, which is nil if the store
+// has none. The store must be locked.
+func (s *Store) restoreQuarantined(name string, notice DamageNotice, r *replica) error {
+	// Choose the files. If the replica is waiting to be replaced, take those that were moved aside for that.
+	// Otherwise take those from the first time that it was damaged.
+	dir := firstDamageDir
+	if notice.AwaitsReplacement() {
+		dir = notice.Copy.Dir
+	}
+
+	// A directory that can't be read lists no files, so that error is reported here too.
+	files, err := listDir(s.quarantineDir(name, dir))
+	if r == nil || len(files) == 0 {
+		return errors.Join(fmt.Errorf("this node has no quarantined files for %s", name), err)
+	}
+
+	// Record that the old files are in use again, and cancel any repair that is in progress.
+	notice.State = StateRestored
+	notice.Forced = false
+	notice.ChosenAsSource = false
+	notice.Copy = QuarantinedCopy{}
+	notice.Held = false
+	if err := s.saveNotice(notice); err != nil {
+		return err
+	}
+
+	// The Raft log is restored too if it is among the files.
+	withLog := slices.ContainsFunc(files, func(file string) bool { return strings.HasPrefix(file, "raft-") })
+
+	// Let the server run the replica again, in case it was kept stopped.
+	if err := r.releaseHold(); err != nil {
+		return err
+	}
+
+	// The log and the messages belong together, so don't mix old and new. storePaths lists their places in the
+	// store. Move whatever is there now to a spare directory (partialDir), and then move the quarantined files into
+	// those places.
+	storePaths := r.movedPaths(withLog)
+	if err := errors.Join(s.moveAside(name, storePaths, partialDir), s.moveBack(name, storePaths, dir)); err != nil {
+		return err
+	}
+
+	// Reset the saved state, which describes the files that were just moved away.
+	r.forgetFiles(withLog)
+	return errors.Join(s.saveLedger(r), os.Remove(s.quarantineDir(name, dir)))
 }
 
 // updateNotice locks the store and calls update with the named stream's damage notice and replica. The notice is the

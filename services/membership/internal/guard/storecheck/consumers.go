@@ -132,7 +132,7 @@ func (c *consumerCheck) resetState(history consumerHistory) error {
 	state, parseErr := parseConsumerState(data) // a read error leaves no usable state either
 	isReadable := err == nil && parseErr == nil
 	if !isReadable {
-		c.addDamage(PartConsumer, path, "its state cannot be read")
+		c.addFileDamage(PartConsumer, path, "its state cannot be read")
 	}
 
 	// Parsing fails if the log yields no base.
@@ -155,7 +155,7 @@ func (c *consumerCheck) resetState(history consumerHistory) error {
 		return nil
 	case c.isAppConsumer: // overwrite, but report no damage: a purge, or a feature that rooms don't use, can put it ahead
 	case state.isImpossible(loggedSeq): // overwrite, and report damage
-		c.addDamage(PartConsumer, path, "its state has reached message %d, and its Raft log only %d",
+		c.addFileDamage(PartConsumer, path, "its state has reached message %d, and its Raft log only %d",
 			max(state.delivered.stream, state.ackFloor.stream), loggedSeq)
 	}
 

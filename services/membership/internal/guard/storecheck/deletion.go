@@ -26,10 +26,8 @@ func (s *Store) isHalfDeleted(r *replica) (isDeleted bool) {
 		}
 	}
 
-	// Reading the log is all that is wanted here, so start without earlier results (nil), and discard those returned.
-	_, _, _ = blockReader{ // an unreadable log explains nothing, so ignore errors
-		dir: filepath.Join(s.raftRoot(), MetaGroup, "msgs"), name: MetaGroup, shouldReread: rereadAll,
-		visit: func(_ *block, entry *record) { eachOperation(entry, visitOperation) },
-	}.update(nil)
+	// An unreadable log explains nothing, so ignore errors.
+	logDir := filepath.Join(s.raftRoot(), MetaGroup, "msgs")
+	_, _ = readAllBlocks(logDir, MetaGroup, func(entry *record) { eachOperation(entry, visitOperation) })
 	return isDeleted
 }

@@ -160,7 +160,12 @@ var (
 	errCompressed = errors.New("its files are compressed")
 )
 
-func (in *inspection) addDamage(part Part, file, format string, args ...any) {
+func (in *inspection) addDamage(part Part, format string, args ...any) {
+	in.findings = append(in.findings, damage{part: part, description: fmt.Sprintf(format, args...)})
+}
+
+// addFileDamage adds a finding about a single file, which the repair then deletes or rewrites.
+func (in *inspection) addFileDamage(part Part, file, format string, args ...any) {
 	in.findings = append(in.findings, damage{part: part, file: file, description: fmt.Sprintf(format, args...)})
 }
 
@@ -196,21 +201,25 @@ func (in *inspection) run() error {
 	// for invalid records, and count everything that has disappeared as lost.
 	if in.hasDamage(PartLog) {
 		in.checkBlocks()
-
-		// staleBlocks lists the message files (blocks) that were deleted or had to be read afresh, as they were at the
-		// last check. Compare each with the same block now. If it had messages 11 to 20 and now ends at 15, then 16 to
-		// 20 are lost. A deleted block ends at 0, so all of its messages are lost.
-		//
-		// Attach the lost ranges to the first finding. Any finding would do, and there is at least the one about the
-		// log.
-		for _, previous := range messages.staleBlocks {
-			if current := blockAt(in.nextLedger.Blocks, previous.Index); current.Last < previous.Last {
-				in.findings[0].lost = append(in.findings[0].lost, SeqRange{max(previous.First, current.Last+1), previous.Last})
-			}
-		}
+		in.addVanishedMessages(messages.staleBlocks)
 		return nil
 	}
 	return in.checkMessages(messages)
+}
+
+// addVanishedMessages counts as lost all messages that are gone from the given blocks, which are in their state at the
+// last check. If a block had messages 11 to 20 and now ends at 15, then 16 to 20 are lost. A deleted block ends at 0, so
+// all of its messages are lost.
+//
+// It attaches the lost ranges to the first finding, which must exist. Any finding would do.
+func (in *inspection) addVanishedMessages(previousBlocks []block) {
+	finding := &in.findings[0]
+	for _, previous := range previousBlocks {
+		current := blockAt(in.nextLedger.Blocks, previous.Index)
+		if current.Last < previous.Last {
+			finding.lost = append(finding.lost, SeqRange{max(previous.First, current.Last+1), previous.Last})
+		}
+	}
 }
 
 // detectGroupReset resets the ledger (the last verified state) if the server has recreated the replica's Raft group.
@@ -244,7 +253,7 @@ func (in *inspection) readIndex(cache *cachedFile[uint64], dir, name, label stri
 	path := filepath.Join(dir, "msgs", "index.db")
 	lastSeq, err := cache.load(path, func(data []byte) (uint64, error) { return parseIndex(name, data) })
 	if errors.Is(err, errBadChecksum) {
-		in.addDamage(PartIndex, path, "the index of its %s has a wrong checksum", label)
+		in.addFileDamage(PartIndex, path, "the index of its %s has a wrong checksum", label)
 		return 0, nil
 	}
 	return lastSeq, ignoreMissing(err)

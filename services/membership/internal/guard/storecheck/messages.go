@@ -32,12 +32,7 @@ func (in *inspection) readMessages() (*messageFiles, error) {
 		return nil, nil
 	}
 
-	config, err := in.settingsFile.load(filepath.Join(in.streamDir, "meta.inf"), func(data []byte) (c streamConfig, err error) {
-		if json.Unmarshal(data, &c) != nil {
-			err = errBadChecksum
-		}
-		return c, err
-	})
+	config, err := in.settingsFile.load(filepath.Join(in.streamDir, "meta.inf"), parseSettings[streamConfig])
 	switch missing := errors.Is(err, fs.ErrNotExist); {
 	case missing && len(in.Blocks) == 0: // the server hasn't created the stream yet
 		return nil, nil
@@ -56,24 +51,27 @@ func (in *inspection) readMessages() (*messageFiles, error) {
 		return nil, err
 	}
 
-	files := &messageFiles{config: config, sampleFound: map[uint64]bool{}}
-
-	// Read the stream's index.db. Slot 0 caches that file.
-	if files.indexLastSeq, err = in.readIndex(&in.indexFiles[0], in.streamDir, in.Stream, "messages"); err != nil {
+	indexLastSeq, err := in.readIndex(&in.indexFiles[0], in.streamDir, in.Stream, "messages") // slot 0 caches the stream's index
+	if err != nil {
 		return nil, err
 	}
 
+	files := &messageFiles{config: config, indexLastSeq: indexLastSeq}
+	return files, in.readMessageBlocks(files)
+}
+
+// readMessageBlocks reads the stream's new and changed block files into in.nextLedger, and fills in the rest of files.
+func (in *inspection) readMessageBlocks(files *messageFiles) (err error) {
 	// Samples are messages that earlier checks saw on disk, and remembered in order to notice a loss. Start with all of
 	// them as not found.
+	files.sampleFound = map[uint64]bool{}
 	for _, b := range in.Blocks {
 		for _, sample := range b.Samples {
 			files.sampleFound[sample.Seq] = false
 		}
 	}
 
-	// Read the blocks, by calling update on this reader. staleBlocks gets the previous state of those that were deleted
-	// or read again from the start.
-	in.nextLedger.Blocks, files.staleBlocks, err = blockReader{
+	reader := blockReader{
 		dir: filepath.Join(in.streamDir, "msgs"), name: in.Stream, now: in.now,
 		// Before the server starts, also re-read the blocks that consumers have read since they were last verified.
 		shouldReread: func(b *block) bool {
@@ -88,9 +86,18 @@ func (in *inspection) readMessages() (*messageFiles, error) {
 				b.addSample(r)
 			}
 		},
-	}.update(in.Blocks)
+	}
+	in.nextLedger.Blocks, files.staleBlocks, err = reader.update(in.Blocks)
 	files.highestSeq = highestSeq(in.nextLedger.Blocks)
-	return files, err
+	return err
+}
+
+// parseSettings parses a stream's settings file (meta.inf). It returns errBadChecksum if the file is malformed.
+func parseSettings[T any](data []byte) (settings T, err error) {
+	if json.Unmarshal(data, &settings) != nil {
+		return settings, errBadChecksum
+	}
+	return settings, nil
 }
 
 func highestSeq(blocks []block) (highest uint64) {
@@ -192,10 +199,10 @@ func (in *inspection) checkBlocks() {
 
 		highest = max(highest, b.HighestSeq)
 
-		// Report the fault, unless one of four things makes it harmless.
-		if b.Fault != "" && !isTornEnd && !isUnfinishedNewBlock &&
-			!in.willReplay(highest+1) && // the server will rewrite the invalid record from its Raft log
-			!in.isKnownTornTail(in.Blocks, b) { // the check before the server's start has accepted the same fault
+		isHarmless := isTornEnd || isUnfinishedNewBlock ||
+			in.willReplay(highest+1) || // the server will rewrite the invalid record from its Raft log
+			in.isKnownTornTail(in.Blocks, b) // the check before the server's start has accepted the same fault
+		if b.Fault != "" && !isHarmless {
 			in.findings = append(in.findings, in.describeFault(b, highest))
 		}
 	}
@@ -218,12 +225,13 @@ func (in *inspection) describeFault(b block, lastGoodSeq uint64) damage {
 
 		// With intact framing, the server reads this message. Any gap before it is lost, and it becomes the last good
 		// one.
-		if !salvaged.hasBrokenFraming && seq > lastGoodSeq+1 {
+		if salvaged.hasBrokenFraming {
+			continue
+		}
+		if seq > lastGoodSeq+1 {
 			finding.lost = append(finding.lost, SeqRange{lastGoodSeq + 1, seq - 1})
 		}
-		if !salvaged.hasBrokenFraming {
-			lastGoodSeq = seq
-		}
+		lastGoodSeq = seq
 	}
 
 	// Whatever follows the last good message is lost too. With broken framing, that is the whole rest of the block.
@@ -262,7 +270,8 @@ func (in *inspection) checkLastMessages(files *messageFiles) (err error) {
 	// The server may have removed the last messages on purpose, and lost only its record of that. Then nothing is
 	// damaged, but that record (the end marker) has to be written again.
 	if expectedLastSeq == in.snapshot.lastSeq {
-		if in.needsEndMarker, err = in.mayHaveRemovedLastMessages(files); in.needsEndMarker || err != nil {
+		in.needsEndMarker, err = in.mayHaveRemovedLastMessages(files)
+		if err != nil || in.needsEndMarker {
 			return err
 		}
 	}

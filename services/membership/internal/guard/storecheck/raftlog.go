@@ -42,18 +42,21 @@ func (in *inspection) checkRaft() (err error) {
 	// Load the current snapshot into in.snapshot. The log's entries can be judged only if the snapshot is good.
 	switch err := in.loadSnapshot(); {
 	case errors.Is(err, errBadChecksum):
-		in.addDamage(PartLog, "" /* file */, "its Raft snapshot has a wrong checksum")
+		in.addDamage(PartLog, "its Raft snapshot has a wrong checksum")
 	case err != nil:
 		return err
 	case in.snapshot.index < in.Snapshot && !in.allowsLogReset:
 		// The snapshot is older than at the last check. That is allowed only for application streams, whose log the
 		// server resets when they are moved or scaled.
-		in.addDamage(PartLog, "" /* file */, "its Raft snapshot is gone")
+		in.addDamage(PartLog, "its Raft snapshot is gone")
 	default:
 		in.checkLog()
 	}
 
-	return in.checkTermAndPeers()
+	if err := in.checkTerm(); err != nil {
+		return err
+	}
+	return in.checkPeers()
 }
 
 // checkLog adds a finding if the Raft log has an invalid entry or a gap, or ends before an entry that was known to be
@@ -67,10 +70,10 @@ func (in *inspection) checkLog() {
 		isLastBlock := i == len(in.nextLedger.Log)-1
 		switch {
 		case b.Fault != "" && (!isLastBlock || !in.mayBeUnsynced(b)):
-			in.addDamage(PartLog, "" /* file */, "%s of its Raft log: %s, at byte %d", b.name(), b.Fault, b.Valid)
+			in.addDamage(PartLog, "%s of its Raft log: %s, at byte %d", b.name(), b.Fault, b.Valid)
 			return
 		case b.First > lastIndex+1:
-			in.addDamage(PartLog, "" /* file */, "its Raft log lacks the entries %d to %d", lastIndex+1, b.First-1)
+			in.addDamage(PartLog, "its Raft log lacks the entries %d to %d", lastIndex+1, b.First-1)
 			return
 		}
 		lastIndex = max(lastIndex, b.Last)
@@ -78,7 +81,7 @@ func (in *inspection) checkLog() {
 	}
 
 	if lastIndex < committed && !in.allowsLogReset {
-		in.addDamage(PartLog, "" /* file */, "its Raft log ends at entry %d, and had reached %d", lastIndex, committed)
+		in.addDamage(PartLog, "its Raft log ends at entry %d, and had reached %d", lastIndex, committed)
 	}
 	in.nextLedger.Snapshot = in.snapshot.index
 	in.nextLedger.CommittedIndex = committed
@@ -142,7 +145,9 @@ func (in *inspection) loadSnapshot() error {
 		return err
 	}
 
-	if in.snapshot, err = parseSnapshot(in.Group, data, in.streamDir != ""); err != nil { // only a stream's group has a stream directory
+	isStreamGroup := in.streamDir != "" // only a stream's group has a stream directory
+	in.snapshot, err = parseSnapshot(in.Group, data, isStreamGroup)
+	if err != nil {
 		return fmt.Errorf("its Raft snapshot: %w", err)
 	}
 	in.snapshot.path = path
@@ -150,9 +155,9 @@ func (in *inspection) loadSnapshot() error {
 	return nil
 }
 
-// checkTermAndPeers checks the Raft term file (tav.idx) and peers file (peers.idx) for damage. Neither has a checksum,
-// but the server replaces them atomically, so a malformed one is not the result of a crash.
-func (in *inspection) checkTermAndPeers() error {
+// checkTerm checks the Raft term file (tav.idx) for damage. The file has no checksum, but the server replaces it
+// atomically, so a malformed one is not the result of a crash.
+func (in *inspection) checkTerm() error {
 	path := filepath.Join(in.raftDir, termFile)
 	term, err := in.term.load(path, func(data []byte) (uint64, error) {
 		if len(data) != 8 && len(data) != 16 { // without and with a vote
@@ -160,23 +165,32 @@ func (in *inspection) checkTermAndPeers() error {
 		}
 		return littleEndian.Uint64(data), nil
 	})
-
-	// A missing file counts as term 0. in.Term is the term at the last check, and a lower one is damage.
-	switch unreadable := errors.Is(err, errUnknownFormat); {
-	case !unreadable && ignoreMissing(err) != nil:
+	isMalformed := errors.Is(err, errUnknownFormat)
+	if !isMalformed && ignoreMissing(err) != nil { // a missing file counts as term 0
 		return err
-	case unreadable, term < in.Term && !in.allowsLogReset:
-		in.addDamage(PartTerm, path, "its Raft term is lost; it was %d", in.Term)
-	default:
-		in.nextLedger.Term = term
 	}
 
-	path = filepath.Join(in.raftDir, "peers.idx")
-	valid, err := in.peers.load(path, func(data []byte) (bool, error) { return isValidPeersFile(data), nil })
-	if err == nil && !valid {
-		in.addDamage(PartPeers, path, "the list of its Raft peers cannot be read")
+	hasGoneBack := term < in.Term && !in.allowsLogReset // in.Term is the term at the last check
+	if isMalformed || hasGoneBack {
+		in.addFileDamage(PartTerm, path, "its Raft term is lost; it was %d", in.Term)
+		return nil
 	}
-	return ignoreMissing(err)
+	in.nextLedger.Term = term
+	return nil
+}
+
+// checkPeers checks the Raft peers file (peers.idx) for damage. The server replaces this file atomically too, so no
+// crash explains a malformed one.
+func (in *inspection) checkPeers() error {
+	path := filepath.Join(in.raftDir, "peers.idx")
+	isValid, err := in.peers.load(path, func(data []byte) (bool, error) { return isValidPeersFile(data), nil })
+	if err != nil {
+		return ignoreMissing(err)
+	}
+	if !isValid {
+		in.addFileDamage(PartPeers, path, "the list of its Raft peers cannot be read")
+	}
+	return nil
 }
 
 // logChanges returns a summary of the Raft log entries after the snapshot. It reads the log only once per inspection.
@@ -191,38 +205,35 @@ func (in *inspection) logChanges() (_ *logChanges, err error) {
 // server has written a new snapshot meanwhile, because the summary may then be incomplete.
 func (in *inspection) readLog() (*logChanges, error) {
 	log := &logChanges{lastWriteBySubject: map[string]int64{}, deleted: map[uint64]bool{}}
-	_, _, err := blockReader{
-		dir: filepath.Join(in.raftDir, "msgs"), name: in.Group, shouldReread: rereadAll,
-		visit: func(_ *block, r *record) {
-			if r.seq > in.snapshot.index {
-				log.add(r)
-			}
-		},
-	}.update(nil /* known blocks */)
+	_, err := readAllBlocks(filepath.Join(in.raftDir, "msgs"), in.Group, func(entry *record) {
+		if entry.seq > in.snapshot.index {
+			log.add(entry)
+		}
+	})
 	if err != nil {
 		return nil, err
 	}
 
 	path, err := in.newestSnapshot()
-	if err == nil && path != in.snapshot.path {
-		err = errSnapshotChanged
+	if err != nil {
+		return log, err
 	}
-	return log, err
+	if path != in.snapshot.path {
+		return log, errSnapshotChanged
+	}
+	return log, nil
 }
 
 // visitLog calls visit with each Raft log entry that a starting server would read after its snapshot, and returns the
 // position of the last one. Like the server, it stops at the first missing or invalid entry.
 func (in *inspection) visitLog(visit func(*record)) (Position, error) {
 	end := Position{Term: in.snapshot.term, Index: in.snapshot.index}
-	_, _, err := blockReader{
-		dir: filepath.Join(in.raftDir, "msgs"), name: in.Group, shouldReread: rereadAll,
-		visit: func(_ *block, r *record) {
-			if r.seq == end.Index+1 { // after a gap, no later entry matches
-				end = Position{Term: entryTerm(r), Index: r.seq}
-				visit(r)
-			}
-		},
-	}.update(nil /* known blocks */)
+	_, err := readAllBlocks(filepath.Join(in.raftDir, "msgs"), in.Group, func(entry *record) {
+		if entry.seq == end.Index+1 { // after a gap, no later entry matches
+			end = Position{Term: entryTerm(entry), Index: entry.seq}
+			visit(entry)
+		}
+	})
 	return end, err
 }
 

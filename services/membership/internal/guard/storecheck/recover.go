@@ -38,14 +38,14 @@ func (c *replicaCheck) restoreAsSource() error {
 
 	// Forget the files' last verified state, and repair them. Files in a format that the check can't read are used as
 	// they are.
-	r.forgetFiles(true /* withLog */)
+	r.forgetFiles(includingLog)
 	if err := c.makeUsable(); err != nil && !errors.Is(err, errCompressed) && !errors.Is(err, errEncrypted) {
 		return err
 	}
 
 	// Record the restored files as the new verified state (the ledger), because the background check must know what the
 	// server will replay.
-	if result, err := c.inspect(r, true /* server stopped */, rereadAll); err == nil {
+	if result, err := c.inspect(r, serverStopped, rereadAll); err == nil {
 		r.ledger = result.nextLedger
 	}
 	if err := c.saveLedger(r); err != nil {
@@ -70,7 +70,7 @@ func (c *replicaCheck) makeUsable() error {
 
 	// Inspect the files. result.nextLedger then lists the block files of the Raft log (Log) and of the messages
 	// (Blocks).
-	result, err := c.inspect(r, true /* server stopped */, rereadAll)
+	result, err := c.inspect(r, serverStopped, rereadAll)
 	if err != nil {
 		return err
 	}
@@ -110,14 +110,19 @@ func (c *replicaCheck) makeUsable() error {
 	if err := errors.Join(dropIndex(r.streamDir), dropIndex(r.raftDir)); err != nil {
 		return err
 	}
+	return c.markMissingEndAsRemoved()
+}
 
-	// Inspect the repaired files. If they reach the last message of the Raft snapshot, the job is done.
-	if result, err = c.inspect(r, true /* server stopped */, rereadAll); err != nil ||
-		highestSeq(result.nextLedger.Blocks) >= result.snapshot.lastSeq {
+// markMissingEndAsRemoved inspects the replica's repaired files. If they end before the last message of the Raft
+// snapshot, it marks the missing messages as removed, so that the server doesn't wait for them.
+func (c *replicaCheck) markMissingEndAsRemoved() error {
+	result, err := c.inspect(c.replica, serverStopped, rereadAll)
+	if err != nil {
 		return err
 	}
-
-	// Otherwise mark the missing messages as removed, so that the server doesn't wait for them.
+	if highestSeq(result.nextLedger.Blocks) >= result.snapshot.lastSeq {
+		return nil
+	}
 	return result.writeEndMarker()
 }
 
@@ -162,7 +167,7 @@ func (c *replicaCheck) useIncompleteAsSource(result *inspection) error {
 	}
 
 	// Record the loss in a damage notice.
-	result.addDamage(PartMessages, "" /* file */, "its messages end at %d, and its Raft snapshot at %d",
+	result.addDamage(PartMessages, "its messages end at %d, and its Raft snapshot at %d",
 		highestSeq(result.nextLedger.Blocks), result.snapshot.lastSeq)
 	notice := addFindings(c.notice, result.Stream, result.findings, result.now)
 	notice.PendingAction = ActionRestore // lets the next check finish the job after an interruption
@@ -253,10 +258,7 @@ func (s *Store) upgradeOldNotice(notice DamageNotice, result *inspection) (Damag
 			continue
 		}
 
-		// Read all its message blocks from scratch.
-		blocks, _, err := blockReader{
-			dir: filepath.Join(dir, "msgs"), name: notice.Stream, shouldReread: rereadAll, visit: func(*block, *record) {},
-		}.update(nil /* known blocks */)
+		blocks, err := readAllBlocks(filepath.Join(dir, "msgs"), notice.Stream, func(*record) {})
 		if err != nil && !errors.Is(err, errCompressed) {
 			return notice, err
 		}

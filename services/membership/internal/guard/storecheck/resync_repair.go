@@ -174,7 +174,7 @@ func (n DamageNotice) IsBeingRepaired() bool {
 // drop messages as unwanted while it copies them.
 func (s *Store) setSuspectReplicaAside(r *replica, dir string) error {
 	// First remove the files from the saved state, so that the next check doesn't report their absence as damage.
-	r.forgetFiles(true /* withLog */)
+	r.forgetFiles(includingLog)
 	if err := errors.Join(s.saveLedger(r), s.mkdir(dir)); err != nil {
 		return err
 	}

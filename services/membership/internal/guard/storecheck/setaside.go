@@ -54,6 +54,9 @@ func (r *replica) logPaths() (paths []movedPath) {
 	return paths
 }
 
+// includingLog is the value of a withLog argument that moves the Raft log along with the messages.
+const includingLog = true
+
 // movedPaths returns the paths to move aside for the replica's messages and, if withLog is set, its Raft log. The
 // messages come first, so that an interrupted move never leaves an empty log next to old messages.
 func (r *replica) movedPaths(withLog bool) []movedPath {

@@ -148,15 +148,8 @@ func (s *Store) findStreamGroups(raftRoot string) (map[string]string, error) {
 
 	groupByStream := map[string]string{}
 	for _, name := range names {
-		meta, isKnown := s.groups[name]
-
-		// A group's metadata is read only once, and cached in s.groups. The meta group belongs to no stream, so it is
-		// listed under its own name.
-		if name == MetaGroup {
-			_ = readJSON(filepath.Join(raftRoot, name, "meta.inf"), &meta) // only its creation time is needed
-			meta.Metadata = raftGroupMeta{}.Metadata                       // clear the other fields
-			meta.Metadata.Stream = MetaGroup
-		} else if !isKnown && (readJSON(filepath.Join(raftRoot, name, "meta.inf"), &meta) != nil || !meta.isValid()) {
+		meta, isValid := s.readGroupMeta(raftRoot, name)
+		if !isValid {
 			continue
 		}
 
@@ -174,18 +167,49 @@ func (s *Store) findStreamGroups(raftRoot string) (map[string]string, error) {
 	return groupByStream, nil
 }
 
-// inspect checks a replica's files against their last verified state. serverStopped means that the server isn't
-// running. shouldReread selects the blocks to read again from the beginning.
-func (s *Store) inspect(r *replica, serverStopped bool, shouldReread func(*block) bool) (*inspection, error) {
-	return s.inspectWithinBudget(r, serverStopped, shouldReread, nil /* mayRead */)
+// readGroupMeta returns the metadata of the named Raft group, from s.groups if it was read before. isValid is false if it
+// can't be read, or the group belongs to no valid stream or consumer.
+func (s *Store) readGroupMeta(raftRoot, name string) (meta raftGroupMeta, isValid bool) {
+	path := filepath.Join(raftRoot, name, "meta.inf")
+	meta, isKnown := s.groups[name]
+
+	// The meta group belongs to no stream, so it is listed under its own name.
+	if name == MetaGroup {
+		_ = readJSON(path, &meta) // only its creation time is needed
+		meta = raftGroupMeta{Created: meta.Created}
+		meta.Metadata.Stream = MetaGroup
+		return meta, true
+	}
+
+	if isKnown {
+		return meta, true
+	}
+	if err := readJSON(path, &meta); err != nil {
+		return meta, false
+	}
+	return meta, meta.isValid()
+}
+
+// serverState says whether nats-server is running during an inspection.
+type serverState int
+
+const (
+	serverRunning serverState = iota
+	serverStopped
+)
+
+// inspect checks a replica's files against their last verified state. shouldReread selects the blocks to read again
+// from the beginning.
+func (s *Store) inspect(r *replica, server serverState, shouldReread func(*block) bool) (*inspection, error) {
+	return s.inspectWithinBudget(r, server, shouldReread, readAnyFile)
 }
 
 // inspectWithinBudget checks a replica's files against their last verified state, like inspect. In an application stream,
 // mayRead also limits which new or changed blocks are read.
 func (s *Store) inspectWithinBudget(
-	r *replica, serverStopped bool, shouldReread func(*block) bool, mayRead func(fileInfo) bool,
+	r *replica, server serverState, shouldReread func(*block) bool, mayRead func(fileInfo) bool,
 ) (*inspection, error) {
-	result := &inspection{replica: r, now: s.now(), serverStopped: serverStopped, shouldReread: shouldReread}
+	result := &inspection{replica: r, now: s.now(), serverStopped: server == serverStopped, shouldReread: shouldReread}
 	if r.isAppStream() {
 		result.account = accountInspection{mayRead: mayRead, storeCreated: s.groups[MetaGroup].Created}
 		return result, result.runForAccount()
@@ -259,9 +283,14 @@ func (in *inspection) hasUrgentAccountChange() bool {
 	previous := in.App
 	next := in.nextLedger.App
 	hasFirstMessage := previous.NewestSeq == 0 && next.NewestSeq != 0
-	isNewStream := in.ConfigModTime == 0 && in.nextLedger.ConfigModTime != 0                                       // the stream's settings file is seen for the first time
-	syncedSeqChanged := in.SyncedSeq != in.nextLedger.SyncedSeq                                                    // the messages that are known to survive a power cut
-	historyChanged := previous.WasReplicated != next.WasReplicated || len(previous.Reported) != len(next.Reported) // Reported lists the losses already reported
+
+	// The stream's settings file is seen for the first time.
+	isNewStream := in.ConfigModTime == 0 && in.nextLedger.ConfigModTime != 0
+	// SyncedSeq covers the messages that are known to survive a power cut.
+	syncedSeqChanged := in.SyncedSeq != in.nextLedger.SyncedSeq
+	// Reported lists the losses that have already been reported.
+	historyChanged := previous.WasReplicated != next.WasReplicated || len(previous.Reported) != len(next.Reported)
+
 	return in.isAppStream() && (hasFirstMessage || isNewStream || syncedSeqChanged || historyChanged)
 }
 

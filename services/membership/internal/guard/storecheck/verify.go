@@ -124,9 +124,7 @@ func (w *watcher) verifyReplica(
 	if r.isAppStream() {
 		err = w.inspectAppSource(ctx, r, notices, shouldReread, mayRead)
 	} else {
-		var errs []error
-		w.confirmFindings(ctx, w.checkReplicas([]*replica{r}, notices, shouldReread, &errs), notices, &errs)
-		err = errors.Join(errs...)
+		err = errors.Join(w.checkOwnReplicas(ctx, []*replica{r}, notices, shouldReread)...)
 	}
 
 	// A replica that the nodes have chosen despite its damage keeps that finding, and there is no better one.
@@ -163,7 +161,8 @@ func (w *watcher) verifyOrdered(ctx context.Context, ids []string, notices map[s
 			v.Since = w.now()
 		}
 		if !v.IsDone {
-			if v.IsDone, err = w.verifyReplica(ctx, r, v.Since, budget, notices); err != nil {
+			v.IsDone, err = w.verifyReplica(ctx, r, v.Since, budget, notices)
+			if err != nil {
 				errs = append(errs, fmt.Errorf("cannot verify %s: %w", id, err))
 			}
 		}

@@ -83,6 +83,9 @@ type watcher struct {
 	isVerifying   bool                    // the last check has left some of their files unread
 
 	accounts accountsWatcher
+
+	config      configTest
+	lastWritten *Report // nil until a report has been written
 }
 
 func newWatcher(s *Store) *watcher {
@@ -91,6 +94,7 @@ func newWatcher(s *Store) *watcher {
 		consumedBudget: readBudget{rate: consumedScrubRate},
 		lastCheckAt:    s.now(), unsavedNotices: map[string]DamageNotice{}, createdNotices: map[string]bool{},
 		verifications: map[string]Verification{}, accounts: newAccountsWatcher(s.now()),
+		config: configTest{server: s.ServerBinary, file: s.ServerConfig},
 	}
 }
 
@@ -105,34 +109,10 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 	defer cancel()
 	lister.Go(func() { s.listAssignments(ctx) })
 
-	config := configTest{server: s.ServerBinary, file: s.ServerConfig}
-
-	var lastWritten *Report
-	publish := func(report Report) {
-		report.Resync = s.readResyncState()
-		report.HasFailedAtStart = exists(s.failurePath())
-		report.IsConfigRejected = config.isRejected(ctx)
-		report = s.withDiskProblem(report)
-
-		// If nothing has changed, only touch the file to show that the check is alive.
-		if now := s.now(); lastWritten != nil && reflect.DeepEqual(report, *lastWritten) && os.Chtimes(s.reportPath, now, now) == nil {
-			return
-		}
-
-		if report.Problem != "" && (lastWritten == nil || lastWritten.Problem != report.Problem) {
-			s.log.Error("some files of the store are not checked", "why", report.Problem)
-		}
-		if err := writeJSON(s.reportPath, report, 0o644, atomicfile.SyncNothing); err != nil {
-			s.log.Error("the report cannot be written", "err", err)
-			return
-		}
-		lastWritten = &report
-	}
-
 	// Publish the existing notices immediately, because the first check may take long. That check also reports any
 	// error in reading them.
 	notices, _ := s.notices()
-	publish(newReport(notices, nil))
+	w.publish(ctx, newReport(notices, nil))
 
 	for !stop() {
 		// Measure the CPU time that the check takes. Application accounts have their own schedule, so their running
@@ -143,7 +123,7 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 		if ctx.Err() != nil {
 			return
 		}
-		publish(report)
+		w.publish(ctx, report)
 
 		// Pause for 100 times the CPU time used, within bounds, so that the checks take about 1/100 of a CPU.
 		pause := min(max(WatchInterval, cpuShareDivisor*(cpuTime()-w.accounts.cost-cpuBefore)), maxInterval)
@@ -151,14 +131,50 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 			pause = wakeInterval
 		}
 
-		// Sleep in steps. After the first step, which is always taken, wake up early if another process has written
-		// orders or a notice.
-		for waited := time.Duration(0); waited < pause && (waited == 0 || s.statInputs() == inputs); waited += wakeInterval {
-			if stream.Pause(ctx, wakeInterval) != nil {
-				return
-			}
+		if err := s.sleepUnlessInputsChange(ctx, pause, inputs); err != nil {
+			return
 		}
 	}
+}
+
+// sleepUnlessInputsChange sleeps for pause, in steps of wakeInterval. It returns early after any step if another process
+// has written orders or a notice, so that statInputs no longer returns inputs. It fails only if ctx is canceled.
+func (s *Store) sleepUnlessInputsChange(ctx context.Context, pause time.Duration, inputs [4]fileInfo) error {
+	for waited := time.Duration(0); waited < pause; waited += wakeInterval {
+		if err := stream.Pause(ctx, wakeInterval); err != nil {
+			return err
+		}
+		if s.statInputs() != inputs {
+			break
+		}
+	}
+	return nil
+}
+
+// publish completes report with the state of the whole store, and writes it to the report file.
+func (w *watcher) publish(ctx context.Context, report Report) {
+	report.Resync = w.readResyncState()
+	report.HasFailedAtStart = exists(w.failurePath())
+	report.IsConfigRejected = w.config.isRejected(ctx)
+	report = w.withDiskProblem(report)
+
+	// If nothing has changed, only touch the file to show that the check is alive. If that fails, write it again.
+	if w.lastWritten != nil && reflect.DeepEqual(report, *w.lastWritten) {
+		now := w.now()
+		if err := os.Chtimes(w.reportPath, now, now); err == nil {
+			return
+		}
+	}
+
+	isNewProblem := report.Problem != "" && (w.lastWritten == nil || w.lastWritten.Problem != report.Problem)
+	if isNewProblem {
+		w.log.Error("some files of the store are not checked", "why", report.Problem)
+	}
+	if err := writeJSON(w.reportPath, report, 0o644, atomicfile.SyncNothing); err != nil {
+		w.log.Error("the report cannot be written", "err", err)
+		return
+	}
+	w.lastWritten = &report
 }
 
 // statInputs returns a value that changes when another process writes orders or a notice, or initializes the store.
@@ -196,18 +212,31 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 	if errors.Is(err, fs.ErrNotExist) { // the server has never run
 		return Report{}
 	}
-	if err == nil {
-		defer unlock()
-		err = errors.Join(w.recordEmptyStart(), w.findReplicas())
+	if err != nil {
+		notices, readErr := w.currentNotices()
+		return newReport(notices, errors.Join(err, readErr))
 	}
+	defer unlock()
 
-	// Load the notices. Changes that haven't reached the disk yet take precedence.
-	notices, readErr := w.notices()
-	maps.Copy(notices, w.unsavedNotices)
-	if err = errors.Join(err, readErr); err != nil {
+	scanErr := errors.Join(w.recordEmptyStart(), w.findReplicas())
+	notices, readErr := w.currentNotices()
+	if err := errors.Join(scanErr, readErr); err != nil {
 		return newReport(notices, err)
 	}
+	return w.checkLockedStore(ctx, notices, began)
+}
 
+// currentNotices returns the damage notices on disk, updated with the changes that haven't been saved yet. After an
+// error, the result has those that could be read.
+func (w *watcher) currentNotices() (map[string]DamageNotice, error) {
+	notices, err := w.notices()
+	maps.Copy(notices, w.unsavedNotices)
+	return notices, err
+}
+
+// checkLockedStore carries out the orders, inspects all replicas, and updates notices. The caller has locked the store,
+// and has listed its replicas after the time began.
+func (w *watcher) checkLockedStore(ctx context.Context, notices map[string]DamageNotice, began time.Time) Report {
 	orders := w.readOrders()
 
 	// Apply the membership service's order about resynced replicas: finish the resync, and record the consumers that
@@ -230,23 +259,14 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 
 	errs := append(w.executeLiveOrders(orders, notices), resyncErr)
 
-	// Inspect unibus's own streams, and then look again at those that seem damaged. Both calls append to errs.
-	suspects := w.checkReplicas(w.replicasByPriority(), notices, w.chooseRereads(), &errs)
-	w.confirmFindings(ctx, suspects, notices, &errs)
-
-	// Do the same for application streams, and drop the notices of deleted streams.
+	errs = append(errs, w.checkOwnReplicas(ctx, w.replicasByPriority(), notices, w.chooseRereads())...)
 	errs = append(errs, w.checkAccounts(ctx, notices, began)...)
 	errs = append(errs, w.dropObsoleteNotices(notices)...)
 
 	verified, verifyErr := w.verifyOrdered(ctx, orders.Verify, notices)
 	errs = append(errs, verifyErr)
 
-	// Save the changed notices. One that can't be saved stays in memory, and is tried again in the next check.
-	for name, notice := range w.unsavedNotices {
-		if w.saveNotice(notice) == nil {
-			delete(w.unsavedNotices, name)
-		}
-	}
+	w.saveChangedNotices()
 
 	// The check that runs before the server starts leaves a file if it fails. Pass that on.
 	if failure, err := os.ReadFile(w.failurePath()); err == nil {
@@ -259,17 +279,31 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 	return report
 }
 
+// saveChangedNotices writes the changed notices to disk. One that can't be saved stays in memory, and is tried again in
+// the next check.
+func (w *watcher) saveChangedNotices() {
+	for name, notice := range w.unsavedNotices {
+		if err := w.saveNotice(notice); err == nil {
+			delete(w.unsavedNotices, name)
+		}
+	}
+}
+
 // pauseToConfirm waits before a second look at a finding, because the server changes its files in several steps. It
 // returns false if the disk was swapped meanwhile, or the replicas can't be listed again.
 func (w *watcher) pauseToConfirm(ctx context.Context) bool {
 	return stream.Pause(ctx, confirmDelay) == nil && w.diskProblem() == nil && w.findReplicas() == nil
 }
 
-// confirmFindings waits, checks the replicas that looked damaged a second time, and records in notices the damage that
-// is still there. One look isn't enough, because the server changes its files in several steps. Errors are added to errs.
-func (w *watcher) confirmFindings(ctx context.Context, suspects []*inspection, notices map[string]DamageNotice, errs *[]error) {
+// checkOwnReplicas inspects replicas of unibus's own streams while the server is running, and records their damage in
+// notices. One look isn't enough, because the server changes its files in several steps. So it waits, checks the
+// replicas that looked damaged a second time, and records only the damage that is still there.
+func (w *watcher) checkOwnReplicas(
+	ctx context.Context, replicas []*replica, notices map[string]DamageNotice, shouldReread func(*block) bool,
+) []error {
+	suspects, errs := w.checkReplicas(replicas, notices, shouldReread)
 	if len(suspects) == 0 || !w.pauseToConfirm(ctx) {
-		return
+		return errs
 	}
 
 	var toConfirm []*replica
@@ -279,9 +313,12 @@ func (w *watcher) confirmFindings(ctx context.Context, suspects []*inspection, n
 			toConfirm = append(toConfirm, suspect.replica)
 		}
 	}
-	for _, result := range w.checkReplicas(toConfirm, notices, blocksFullyReadBy(suspects), errs) {
+
+	confirmed, confirmErrs := w.checkReplicas(toConfirm, notices, blocksFullyReadBy(suspects))
+	for _, result := range confirmed {
 		w.recordFinding(result, notices)
 	}
+	return append(errs, confirmErrs...)
 }
 
 // dropObsoleteNotices removes the notices of deleted streams that have no quarantined files, from notices and from disk.
@@ -296,44 +333,60 @@ func (w *watcher) dropObsoleteNotices(notices map[string]DamageNotice) (errs []e
 	return errs
 }
 
-// checkReplicas inspects the given replicas while the server is running, and returns the inspections that found new
-// damage, for the caller to confirm. For an intact replica, it saves the state against which the next check compares.
-// notices holds the records of known damage. Errors are appended to *errs.
+// checkReplicas inspects the given replicas once while the server is running, and returns the inspections that found new
+// damage, for the caller to confirm. notices holds the records of known damage.
 func (w *watcher) checkReplicas(
-	replicas []*replica, notices map[string]DamageNotice, shouldReread func(*block) bool, errs *[]error,
-) (suspects []*inspection) {
+	replicas []*replica, notices map[string]DamageNotice, shouldReread func(*block) bool,
+) (suspects []*inspection, errs []error) {
 	for _, r := range replicas {
-		notice := notices[r.Stream]
-
-		// Skip a replica that is kept stopped until its repair (Held), or whose known damage no finding could change.
-		if notice.Held || notice.isVerdictFinal() {
-			continue
+		suspect, err := w.checkReplica(r, notices, shouldReread)
+		if suspect != nil {
+			suspects = append(suspects, suspect)
 		}
-
-		result, err := w.inspect(r, false /* serverStopped */, shouldReread)
-		switch {
-		case errors.Is(err, errSnapshotChanged), notice.isAcceptedDamage(result):
-			// The server changed the files during the inspection, or the nodes have chosen to keep this replica despite
-			// the damage.
-			continue
-		case err == nil && len(result.findings) == 0:
-			// The replica is intact. If it has a notice about earlier damage, add the fields that an older release
-			// didn't write, and forget quarantined files that have since been replaced.
-			if notice, err = w.upgradeOldNotice(notice, result); err == nil {
-				w.setNotice(notices, notice.withoutObsoleteQuarantine(result))
-				err = w.commitInspection(result)
-			}
-		case err == nil && (notice.State != StateInUse || result.hasDamage(PartMessages)):
-			// The replica is damaged. If it already awaits a repair (StateInUse), only damaged messages are worth
-			// reporting.
-			suspects = append(suspects, result)
-		}
-
-		if err != nil && !errors.Is(err, fs.ErrNotExist) { // files can vanish if someone has just moved the store
-			*errs = append(*errs, fmt.Errorf("%s: %w", r.Stream, err))
+		if ignoreMissing(err) != nil { // files can vanish if someone has just moved the store
+			errs = append(errs, fmt.Errorf("%s: %w", r.Stream, err))
 		}
 	}
-	return suspects
+	return suspects, errs
+}
+
+// checkReplica inspects one replica, and returns the inspection if it has found new damage. For an intact replica, it
+// saves the state against which the next check compares.
+func (w *watcher) checkReplica(
+	r *replica, notices map[string]DamageNotice, shouldReread func(*block) bool,
+) (suspect *inspection, err error) {
+	// Skip a replica that is kept stopped until its repair (Held), or whose known damage no finding could change.
+	notice := notices[r.Stream]
+	if notice.Held || notice.isVerdictFinal() {
+		return nil, nil
+	}
+
+	result, err := w.inspect(r, serverRunning, shouldReread)
+	if errors.Is(err, errSnapshotChanged) || notice.isAcceptedDamage(result) {
+		// The server changed the files during the inspection, or the nodes have chosen to keep this replica despite the
+		// damage.
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	if len(result.findings) > 0 {
+		// If the replica already awaits a repair (StateInUse), only damaged messages are worth reporting.
+		if notice.State == StateInUse && !result.hasDamage(PartMessages) {
+			return nil, nil
+		}
+		return result, nil
+	}
+
+	// The replica is intact. If it has a notice about earlier damage, add the fields that an older release didn't write,
+	// and forget quarantined files that have since been replaced.
+	notice, err = w.upgradeOldNotice(notice, result)
+	if err != nil {
+		return nil, err
+	}
+	w.setNotice(notices, notice.withoutObsoleteQuarantine(result))
+	return nil, w.commitInspection(result)
 }
 
 // blocksFullyReadBy returns a predicate that matches the blocks that the given inspections read from the beginning. It is
@@ -379,7 +432,10 @@ func (w *watcher) setNotice(notices map[string]DamageNotice, n DamageNotice) {
 // notices.
 func (w *watcher) withdrawFindings(notices map[string]DamageNotice) map[string]DamageNotice {
 	for name := range w.createdNotices {
-		if !exists(w.quarantineDir(name, firstDamageDir)) && os.RemoveAll(w.noticeDir(name)) == nil { // firstDamageDir holds the files set aside at the first damage
+		if exists(w.quarantineDir(name, firstDamageDir)) { // it holds the files set aside at the first damage
+			continue
+		}
+		if err := os.RemoveAll(w.noticeDir(name)); err == nil {
 			delete(notices, name)
 			delete(w.unsavedNotices, name)
 		}
