@@ -34,10 +34,7 @@ func loadCheckpoint(dir string, log *slog.Logger) (state lease.PersistedState) {
 		return state
 	}
 
-	data, err := os.ReadFile(filepath.Join(dir, checkpointFile))
-	if err == nil {
-		err = json.Unmarshal(data, &state)
-	}
+	state, err := readCheckpoint(filepath.Join(dir, checkpointFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		log.Warn("cannot read the checkpoint, so this node may miss a rollback", "err", err)
 	}
@@ -77,6 +74,15 @@ func saveCheckpoints(ctx context.Context, dir string, log *slog.Logger, currentS
 
 	runEvery(ctx, checkpointInterval, save)
 	save() // once more at shutdown
+}
+
+func readCheckpoint(file string) (state lease.PersistedState, err error) {
+	data, err := os.ReadFile(file)
+	if err != nil {
+		return state, err
+	}
+	err = json.Unmarshal(data, &state)
+	return state, err
 }
 
 // writeCheckpoint replaces file with state, atomically and durably. A rollback is most likely after a power failure,

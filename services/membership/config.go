@@ -55,88 +55,8 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	var c config
 	fs := flag.NewFlagSet("unibus-membership", flag.ContinueOnError)
 
-	envOr := func(name, fallback string) string { return cmp.Or(getenv(name), fallback) }
-	stringFlag := func(into *string, name, variable, fallback, help string) {
-		fs.StringVar(into, name, envOr(variable, fallback), help+" ($"+variable+")")
-	}
-
-	// parsedFlag declares a flag whose value is parsed later. The parsers run in order of declaration, once all flags
-	// have been read.
-	var parsers []func() error
-	parsedFlag := func(name, variable, fallback, help string, parse func(string) error) {
-		value := new(string)
-		stringFlag(value, name, variable, fallback, help)
-		parsers = append(parsers, func() error { return parse(*value) })
-	}
-
-	stringFlag(&c.node, "node", "UNIBUS_NODE", "", "name of this node")
-	stringFlag(&c.natsURL, "nats-url", "UNIBUS_NATS_URL", "tls://127.0.0.1:4250", "URL of this node's nats-server")
-	stringFlag(&c.caFile, "ca", "UNIBUS_CA", "/etc/unibus/tls/client-ca.crt", "CA certificate used to verify nats-server")
-	fs.StringVar(&c.credsDir, "creds-dir", envOr("UNIBUS_CREDS_DIR", envOr("CREDENTIALS_DIRECTORY", "/etc/unibus/creds")),
-		"directory containing the service's private keys, unless systemd passes them as credentials ($UNIBUS_CREDS_DIR, $CREDENTIALS_DIRECTORY)")
-	stringFlag(&c.listen, "listen", "UNIBUS_LISTEN", "0.0.0.0:8470", "listen address of the HTTPS API")
-	stringFlag(&c.certFile, "api-cert", "UNIBUS_API_CERT", "/etc/unibus/tls/api.crt", "TLS certificate file for the HTTPS API")
-	stringFlag(&c.keyFile, "api-key", "UNIBUS_API_KEY", "/etc/unibus/tls/api.key", "TLS private key file for the HTTPS API")
-	stringFlag(&c.logFormat, "log-format", "UNIBUS_LOG_FORMAT", "text", "log format: text or json")
-	fs.BoolVar(&c.checkOnly, "check", false, "check the configuration and exit")
-	parsedFlag("lease", "UNIBUS_LEASE", "10s", "how long the service may keep authorising clients after it last reached a quorum, from 1s to 10s",
-		parseInRange(&c.lease, time.ParseDuration, lease.MinLease, lease.MaxLease, "lease %q is not a duration from 1s to 10s"))
-	parsedFlag("drain-delay", "UNIBUS_DRAIN_DELAY", "15s", "how long the node reports 503 before it shuts down, so that load balancers can stop using it",
-		parseInRange(&c.drainDelay, time.ParseDuration, 0, math.MaxInt64, "drain delay %q is not a duration"))
-	parsedFlag("authorities", "UNIBUS_AUTHORITIES", "",
-		"comma-separated host:port addresses that clients use for the API, including load balancers. Set it with API_AUTHORITIES "+
-			"in nodes.env. If unset, only loopback addresses are accepted", func(s string) (err error) {
-			c.authorities, err = parseAuthorities(s, c.listen)
-			return err
-		})
-	parsedFlag("trusted-proxies", "UNIBUS_TRUSTED_PROXIES", "",
-		"comma-separated addresses or networks of proxies whose X-Forwarded-For header is trusted for rate limits and the audit log", parseInto(&c.proxies,
-			parseProxies))
-	parsedFlag("rate-key", "UNIBUS_RATE_KEY", "50:200", "API rate limit per admin or auditor, as PER_SECOND:BURST. Other users get a tenth of the rate", parseInto(&c.keyRate, throttle.ParseRate))
-	parsedFlag("rate-address", "UNIBUS_RATE_ADDRESS", "200:800", "API rate limit per IP address, as PER_SECOND:BURST",
-		parseInto(&c.addressRate, throttle.ParseRate))
-	parsedFlag("rate-room", "UNIBUS_RATE_ROOM", "2000:4000",
-		"rate limit for messages stored in one durable room through this node, as PER_SECOND:BURST. A single sender may use half", parseInto(&c.roomRate, throttle.ParseRate))
-	parsedFlag("max-requests", "UNIBUS_MAX_REQUESTS", "256", "maximum number of signed API requests that this node handles at once",
-		parseInRange(&c.maxRequests, strconv.Atoi, 1, 1<<16, "max requests %q is not a number from 1 to 65536"))
-	parsedFlag("max-connections", "UNIBUS_MAX_CONNECTIONS", "0",
-		"maximum number of API connections. 0 means three quarters of the open file limit, up to 16384",
-		parseInRange(&c.maxConnections, strconv.Atoi, 0, math.MaxInt, "max connections %q is not a number"))
-	parsedFlag("max-websockets", "UNIBUS_MAX_WEBSOCKETS", "2048", "maximum number of NATS connections over WebSocket on the API port. 0 disables WebSocket",
-		parseInRange(&c.maxWebSockets, strconv.Atoi, 0, math.MaxInt, "max websockets %q is not a number"))
-	parsedFlag("browser-origins", "UNIBUS_BROWSER_ORIGINS", "",
-		"comma-separated origins, as https://HOST[:PORT], of web pages that may use WebSocket and /read. If unset, all web pages are rejected", parseInto(&c.browserOrigins, parseOrigins))
-	parsedFlag("rate-sender", "UNIBUS_RATE_SENDER", "2048:16384",
-		"rate limit in KiB for the data that one sender stores in durable rooms through this node, as PER_SECOND:BURST", parseInto(&c.senderRate, throttle.ParseRate))
-	parsedFlag("member-limits", "UNIBUS_MEMBER_LIMITS", "500:5000:512MiB:2GiB",
-		"quota for each non-admin user, as ROOMS:CHANGES:RESERVE:STORED. These are the number of rooms (until purged), changes "+
-			"per day on each node, space reserved by the user's durable rooms, and total file size in the user's rooms. Use the same "+
-			"value on every node. To multiply all four for one user, run unibusctl user set USER --quota N", parseInto(&c.memberLimits,
-			bus.ParseMemberLimits))
-	parsedFlag("consumer-limits", "UNIBUS_CONSUMER_LIMITS", "20:200:500:2000",
-		"four limits on JetStream consumers in rooms: per user in one room, per user in all rooms, per room, and for the whole "+
-			"cluster. Use the same value on every node",
-		parseInto(&c.consumerLimits, gateway.ParseConsumerLimits))
-	var stopCommand string
-	stringFlag(&stopCommand, "stop-server", "UNIBUS_STOP_SERVER", "",
-		"command that stops and starts this node's nats-server. It is run with the argument stop when the disk or clock is faulty "+
-			"or corrupt files must be moved aside, and with start afterwards")
-	parsedFlag("monitor-url", "UNIBUS_MONITOR_URL", "http://127.0.0.1:8222",
-		"URL of the monitoring port of this node's nats-server, used for metrics", parseInto(&c.monitor, sys.NewMonitor))
-	parsedFlag("blob-limits", "UNIBUS_BLOB_LIMITS", "2GiB:1000",
-		"maximum total size and number of files per room, as SIZE:FILES. Use the same value on every node", parseInto(&c.blobLimits, bus.ParseBlobLimits))
-	parsedFlag("file-storage", "UNIBUS_FILE_STORAGE", "4GiB",
-		"maximum total size of files in all rooms, in MiB or GiB. Files and durable rooms share the space set by STORAGE_GB in "+
-			"nodes.env. Use the same value on every node", parseInto(&c.fileStorage, parseFileStorage))
-	stringFlag(&c.stateDir, "state-dir", "UNIBUS_STATE_DIR", getenv("STATE_DIRECTORY"),
-		"directory where the node keeps its state backups, and records the latest access change to detect a rollback. Defaults to "+
-			"systemd's state directory. Never use nats-server's data directory")
-	stringFlag(&c.storeReport, "store-report", "UNIBUS_STORE_REPORT", "",
-		"file in which unibus-store.service reports corrupt replicas. The systemd unit sets this. If unset, the service receives no corruption reports")
-	parsedFlag("first-stream", "UNIBUS_FIRST_STREAM", "",
-		"creation time of a new cluster's users stream, so that its first changes need not wait for earlier leases. "+
-			"unibusctl local up sets this. Never set it yourself", parseInto(&c.firstStream, parseFirstStream))
-	stringFlag(&c.adminListen, "admin-listen", "UNIBUS_ADMIN_LISTEN", "127.0.0.1:9470", "loopback address for metrics and profiling")
+	flags := settingFlags{set: fs, getenv: getenv}
+	c.declareSettings(&flags)
 
 	if err := setting.ParseFlags(fs, args, stderr); err != nil {
 		return c, err
@@ -148,15 +68,111 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 		return c, errors.New("the node has no name; set UNIBUS_NODE")
 	}
 
-	for _, parse := range parsers {
+	for _, parse := range flags.parsers {
 		if err := parse(); err != nil {
 			return c, err
 		}
 	}
 
-	c.stopServer = strings.Fields(stopCommand)
 	return c, errors.Join(requireLoopback("admin", c.adminListen), requireLoopback("monitor", c.monitor.Address()))
 }
+
+// settingFlags declares flags whose defaults come from environment variables.
+type settingFlags struct {
+	set     *flag.FlagSet
+	getenv  func(string) string
+	parsers []func() error // to be run in order, once all flags have been read
+}
+
+func (f *settingFlags) envOr(variable, fallback string) string {
+	return cmp.Or(f.getenv(variable), fallback)
+}
+
+// text declares a flag whose value is stored as it is.
+func (f *settingFlags) text(into *string, name, variable, fallback, help string) {
+	f.set.StringVar(into, name, f.envOr(variable, fallback), help+" ($"+variable+")")
+}
+
+// parsed declares a flag whose value is parsed later, by one of f.parsers.
+func (f *settingFlags) parsed(name, variable, fallback, help string, parse func(string) error) {
+	value := new(string)
+	f.text(value, name, variable, fallback, help)
+	f.parsers = append(f.parsers, func() error { return parse(*value) })
+}
+
+// declareSettings declares the flag and the environment variable for each field of c.
+func (c *config) declareSettings(f *settingFlags) {
+	f.text(&c.node, "node", "UNIBUS_NODE", "", "name of this node")
+	f.text(&c.natsURL, "nats-url", "UNIBUS_NATS_URL", "tls://127.0.0.1:4250", "URL of this node's nats-server")
+	f.text(&c.caFile, "ca", "UNIBUS_CA", "/etc/unibus/tls/client-ca.crt", "CA certificate used to verify nats-server")
+	f.set.StringVar(&c.credsDir, "creds-dir", f.envOr("UNIBUS_CREDS_DIR", f.envOr("CREDENTIALS_DIRECTORY", "/etc/unibus/creds")),
+		"directory containing the service's private keys, unless systemd passes them as credentials ($UNIBUS_CREDS_DIR, $CREDENTIALS_DIRECTORY)")
+	f.text(&c.listen, "listen", "UNIBUS_LISTEN", "0.0.0.0:8470", "listen address of the HTTPS API")
+	f.text(&c.certFile, "api-cert", "UNIBUS_API_CERT", "/etc/unibus/tls/api.crt", "TLS certificate file for the HTTPS API")
+	f.text(&c.keyFile, "api-key", "UNIBUS_API_KEY", "/etc/unibus/tls/api.key", "TLS private key file for the HTTPS API")
+	f.text(&c.logFormat, "log-format", "UNIBUS_LOG_FORMAT", "text", "log format: text or json")
+	f.set.BoolVar(&c.checkOnly, "check", false, "check the configuration and exit")
+	f.parsed("lease", "UNIBUS_LEASE", "10s", "how long the service may keep authorising clients after it last reached a quorum, from 1s to 10s",
+		parseInRange(&c.lease, time.ParseDuration, lease.MinLease, lease.MaxLease, "lease %q is not a duration from 1s to 10s"))
+	f.parsed("drain-delay", "UNIBUS_DRAIN_DELAY", "15s", "how long the node reports 503 before it shuts down, so that load balancers can stop using it",
+		parseInRange(&c.drainDelay, time.ParseDuration, 0, math.MaxInt64, "drain delay %q is not a duration"))
+	f.parsed("authorities", "UNIBUS_AUTHORITIES", "",
+		"comma-separated host:port addresses that clients use for the API, including load balancers. Set it with API_AUTHORITIES "+
+			"in nodes.env. If unset, only loopback addresses are accepted", func(s string) (err error) {
+			c.authorities, err = parseAuthorities(s, c.listen)
+			return err
+		})
+	f.parsed("trusted-proxies", "UNIBUS_TRUSTED_PROXIES", "",
+		"comma-separated addresses or networks of proxies whose X-Forwarded-For header is trusted for rate limits and the audit log", parseInto(&c.proxies,
+			parseProxies))
+	f.parsed("rate-key", "UNIBUS_RATE_KEY", "50:200", "API rate limit per admin or auditor, as PER_SECOND:BURST. Other users get a tenth of the rate", parseInto(&c.keyRate, throttle.ParseRate))
+	f.parsed("rate-address", "UNIBUS_RATE_ADDRESS", "200:800", "API rate limit per IP address, as PER_SECOND:BURST",
+		parseInto(&c.addressRate, throttle.ParseRate))
+	f.parsed("rate-room", "UNIBUS_RATE_ROOM", "2000:4000",
+		"rate limit for messages stored in one durable room through this node, as PER_SECOND:BURST. A single sender may use half", parseInto(&c.roomRate, throttle.ParseRate))
+	f.parsed("max-requests", "UNIBUS_MAX_REQUESTS", "256", "maximum number of signed API requests that this node handles at once",
+		parseInRange(&c.maxRequests, strconv.Atoi, 1, 1<<16, "max requests %q is not a number from 1 to 65536"))
+	f.parsed("max-connections", "UNIBUS_MAX_CONNECTIONS", "0",
+		"maximum number of API connections. 0 means three quarters of the open file limit, up to 16384",
+		parseInRange(&c.maxConnections, strconv.Atoi, 0, math.MaxInt, "max connections %q is not a number"))
+	f.parsed("max-websockets", "UNIBUS_MAX_WEBSOCKETS", "2048", "maximum number of NATS connections over WebSocket on the API port. 0 disables WebSocket",
+		parseInRange(&c.maxWebSockets, strconv.Atoi, 0, math.MaxInt, "max websockets %q is not a number"))
+	f.parsed("browser-origins", "UNIBUS_BROWSER_ORIGINS", "",
+		"comma-separated origins, as https://HOST[:PORT], of web pages that may use WebSocket and /read. If unset, all web pages are rejected", parseInto(&c.browserOrigins, parseOrigins))
+	f.parsed("rate-sender", "UNIBUS_RATE_SENDER", "2048:16384",
+		"rate limit in KiB for the data that one sender stores in durable rooms through this node, as PER_SECOND:BURST", parseInto(&c.senderRate, throttle.ParseRate))
+	f.parsed("member-limits", "UNIBUS_MEMBER_LIMITS", "500:5000:512MiB:2GiB",
+		"quota for each non-admin user, as ROOMS:CHANGES:RESERVE:STORED. These are the number of rooms (until purged), changes "+
+			"per day on each node, space reserved by the user's durable rooms, and total file size in the user's rooms. Use the same "+
+			"value on every node. To multiply all four for one user, run unibusctl user set USER --quota N", parseInto(&c.memberLimits,
+			bus.ParseMemberLimits))
+	f.parsed("consumer-limits", "UNIBUS_CONSUMER_LIMITS", "20:200:500:2000",
+		"four limits on JetStream consumers in rooms: per user in one room, per user in all rooms, per room, and for the whole "+
+			"cluster. Use the same value on every node",
+		parseInto(&c.consumerLimits, gateway.ParseConsumerLimits))
+	f.parsed("stop-server", "UNIBUS_STOP_SERVER", "",
+		"command that stops and starts this node's nats-server. It is run with the argument stop when the disk or clock is faulty "+
+			"or corrupt files must be moved aside, and with start afterwards", parseInto(&c.stopServer, splitCommand))
+	f.parsed("monitor-url", "UNIBUS_MONITOR_URL", "http://127.0.0.1:8222",
+		"URL of the monitoring port of this node's nats-server, used for metrics", parseInto(&c.monitor, sys.NewMonitor))
+	f.parsed("blob-limits", "UNIBUS_BLOB_LIMITS", "2GiB:1000",
+		"maximum total size and number of files per room, as SIZE:FILES. Use the same value on every node", parseInto(&c.blobLimits, bus.ParseBlobLimits))
+	f.parsed("file-storage", "UNIBUS_FILE_STORAGE", "4GiB",
+		"maximum total size of files in all rooms, in MiB or GiB. Files and durable rooms share the space set by STORAGE_GB in "+
+			"nodes.env. Use the same value on every node", parseInto(&c.fileStorage, parseFileStorage))
+	f.text(&c.stateDir, "state-dir", "UNIBUS_STATE_DIR", f.getenv("STATE_DIRECTORY"),
+		"directory where the node keeps its state backups, and records the latest access change to detect a rollback. Defaults to "+
+			"systemd's state directory. Never use nats-server's data directory")
+	f.text(&c.storeReport, "store-report", "UNIBUS_STORE_REPORT", "",
+		"file in which unibus-store.service reports corrupt replicas. The systemd unit sets this. If unset, the service receives no corruption reports")
+	f.parsed("first-stream", "UNIBUS_FIRST_STREAM", "",
+		"creation time of a new cluster's users stream, so that its first changes need not wait for earlier leases. "+
+			"unibusctl local up sets this. Never set it yourself", parseInto(&c.firstStream, parseFirstStream))
+	f.text(&c.adminListen, "admin-listen", "UNIBUS_ADMIN_LISTEN", "127.0.0.1:9470", "loopback address for metrics and profiling")
+}
+
+// splitCommand splits a command into its arguments. It never fails.
+func splitCommand(s string) ([]string, error) { return strings.Fields(s), nil }
 
 // parseInto returns a function that parses a setting into a field.
 func parseInto[T any](field *T, parse func(string) (T, error)) func(string) error {
@@ -172,7 +188,8 @@ func parseInRange[T cmp.Ordered](
 	field *T, parse func(string) (T, error), minValue, maxValue T, errFormat string,
 ) func(string) error {
 	return func(s string) (err error) {
-		if *field, err = parse(s); err != nil || *field < minValue || *field > maxValue {
+		*field, err = parse(s)
+		if err != nil || *field < minValue || *field > maxValue {
 			return fmt.Errorf(errFormat, s)
 		}
 		return nil

@@ -27,7 +27,7 @@ const (
 // withdrawals, which revoke all of an invite's hosts, and expires the hosts that have been offline for longer than
 // their invite allows. Only the primary node does the work, but it is harmless if two nodes do so at once.
 func maintainHosts(ctx context.Context, log *slog.Logger, svc components) {
-	live := admin.New(admin.Config{Conn: svc.ctrlConn, View: svc.view, Store: svc.store, Audit: svc.audit, Now: time.Now})
+	live := svc.newAdmin()
 	nextSearch := map[string]time.Time{} // by invite ID: when to look for absent hosts again
 	isAbsent := func(ctx context.Context, user bus.UserKey, limit time.Duration) (bool, error) {
 		absent, err := svc.presence.IsAbsent(ctx, user, limit)

@@ -111,76 +111,16 @@ func serve(ctx context.Context, cfg config, log *slog.Logger, svc components) in
 
 	var background, auditWG, leaseWG sync.WaitGroup
 	background.Go(func() { svc.certs.Watch(workCtx, certReloadInterval, hup) })
-	background.Go(func() { svc.health.Run(workCtx) })
-	background.Go(func() { svc.node.Run(workCtx) })
-	background.Go(func() { svc.assignments.Run(workCtx) })
-	background.Go(func() {
-		partition.Watch(workCtx, partition.Config{
-			Node: cfg.node, Conn: svc.ctrlConn, Monitor: cfg.monitor, Lease: svc.view.Lease, PeersAreServing: svc.node.PeersAreServing,
-			Log: log, Now: time.Now,
-		})
-	})
-	background.Go(func() {
-		leafguard.WatchReloads(workCtx, leafguard.Config{Node: cfg.node, Conn: svc.ctrlConn, Monitor: cfg.monitor, Log: log})
-	})
-	background.Go(func() { runWatchdog(workCtx, svc.health) })
+	startTasks(workCtx, &background, cfg, log, svc)
 	leaseWG.Go(func() {
 		bootstrap(leaseCtx, log, svc)
 		svc.view.Run(leaseCtx)
 	})
-	background.Go(func() { saveCheckpoints(workCtx, cfg.stateDir, log, svc.view.PersistedState) })
-	background.Go(func() { svc.stateKeeper.Run(workCtx, svc.ctrlConn) })
-	background.Go(func() { runReconciler(workCtx, log, svc) })
-	background.Go(func() { expireMemberships(workCtx, log, svc) })
-	background.Go(func() { expireGrants(workCtx, log, svc) })
-	background.Go(func() { maintainHosts(workCtx, log, svc) })
-	background.Go(func() { publishNotices(workCtx, svc) })
-	background.Go(func() {
-		_ = svc.view.WaitLease(workCtx) // otherwise the first run is skipped, and the next one comes late
-		runEvery(workCtx, forecastCheckInterval, func() { svc.server.UpdateForecast(workCtx) })
-	})
-	background.Go(func() { reclaimArchivedRooms(workCtx, log, svc) })
-	background.Go(func() { svc.presence.Run(workCtx) })
-	background.Go(func() { svc.issuerKeys.Run(workCtx) })
-	background.Go(func() { svc.connEvents.Run(workCtx) })
-	background.Go(func() { svc.streamAudit.Run(workCtx) })
-	background.Go(func() { svc.recorder.Run(workCtx) })
-	background.Go(func() { svc.gateway.Run(workCtx) })
-	background.Go(func() {
-		if nc, err := svc.gateway.WaitConn(workCtx); err == nil {
-			svc.queues.Run(workCtx, nc)
-		}
-	})
-	background.Go(func() { maintainBlobStore(workCtx, log, svc) })
-	background.Go(func() { pruneRoomKeys(workCtx, log, svc) })
-	background.Go(func() { watchBackups(workCtx, svc) })
-	background.Go(func() { measureAppAccounts(workCtx, svc) })
-	background.Go(func() { svc.appStats.Run(workCtx) })
-	background.Go(func() { auditShares(workCtx, log, svc) })
 	auditWG.Go(func() { svc.audit.Run(auditCtx) })
 	log.Info("serving", "node", cfg.node, "api", svc.apiListener.Addr(), "admin", svc.adminListener.Addr(), "version", version)
 
-	exitCode := 0
-	select {
-	case <-ctx.Done():
-	case err := <-svc.fatalErrs:
-		log.Error("cannot go on", "err", err)
-		exitCode = exitUnavailable
-	}
+	exitCode := waitAndDrain(ctx, cfg, log, svc)
 
-	log.Info("draining", "delay", cfg.drainDelay)
-	sdNotify(stoppingNotification(cfg)) // tell systemd
-
-	// Report unhealthy, and keep serving for drainDelay, so that load balancers have time to notice.
-	svc.health.Drain()
-	svc.server.Drain()
-	if exitCode == 0 {
-		select {
-		case <-time.After(cfg.drainDelay):
-		case err := <-svc.fatalErrs:
-			log.Error("cannot go on", "err", err)
-		}
-	}
 	// Allow enough time for an access change that is still waiting for the other services to confirm it.
 	shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cfg.lease+api.ProofMargin)
 	defer cancel()
@@ -196,6 +136,79 @@ func serve(ctx context.Context, cfg config, log *slog.Logger, svc components) in
 	leaseWG.Wait()
 	log.Info("stopped")
 	return exitCode
+}
+
+// startTasks starts the service's background tasks in the given group. They run until ctx is canceled.
+func startTasks(ctx context.Context, background *sync.WaitGroup, cfg config, log *slog.Logger, svc components) {
+	background.Go(func() { svc.health.Run(ctx) })
+	background.Go(func() { svc.node.Run(ctx) })
+	background.Go(func() { svc.assignments.Run(ctx) })
+	background.Go(func() {
+		partition.Watch(ctx, partition.Config{
+			Node: cfg.node, Conn: svc.ctrlConn, Monitor: cfg.monitor, Lease: svc.view.Lease, PeersAreServing: svc.node.PeersAreServing,
+			Log: log, Now: time.Now,
+		})
+	})
+	background.Go(func() {
+		leafguard.WatchReloads(ctx, leafguard.Config{Node: cfg.node, Conn: svc.ctrlConn, Monitor: cfg.monitor, Log: log})
+	})
+	background.Go(func() { runWatchdog(ctx, svc.health) })
+	background.Go(func() { saveCheckpoints(ctx, cfg.stateDir, log, svc.view.PersistedState) })
+	background.Go(func() { svc.stateKeeper.Run(ctx, svc.ctrlConn) })
+	background.Go(func() { runReconciler(ctx, log, svc) })
+	background.Go(func() { expireMemberships(ctx, log, svc) })
+	background.Go(func() { expireGrants(ctx, log, svc) })
+	background.Go(func() { maintainHosts(ctx, log, svc) })
+	background.Go(func() { publishNotices(ctx, svc) })
+	background.Go(func() {
+		_ = svc.view.WaitLease(ctx) // otherwise the first run is skipped, and the next one comes late
+		runEvery(ctx, forecastCheckInterval, func() { svc.server.UpdateForecast(ctx) })
+	})
+	background.Go(func() { reclaimArchivedRooms(ctx, log, svc) })
+	background.Go(func() { svc.presence.Run(ctx) })
+	background.Go(func() { svc.issuerKeys.Run(ctx) })
+	background.Go(func() { svc.connEvents.Run(ctx) })
+	background.Go(func() { svc.streamAudit.Run(ctx) })
+	background.Go(func() { svc.recorder.Run(ctx) })
+	background.Go(func() { svc.gateway.Run(ctx) })
+	background.Go(func() {
+		if nc, err := svc.gateway.WaitConn(ctx); err == nil {
+			svc.queues.Run(ctx, nc)
+		}
+	})
+	background.Go(func() { maintainBlobStore(ctx, log, svc) })
+	background.Go(func() { pruneRoomKeys(ctx, log, svc) })
+	background.Go(func() { watchBackups(ctx, svc) })
+	background.Go(func() { measureAppAccounts(ctx, svc) })
+	background.Go(func() { svc.appStats.Run(ctx) })
+	background.Go(func() { auditShares(ctx, log, svc) })
+}
+
+// waitAndDrain waits until ctx is canceled or a fatal error occurs, makes the health checks fail, and returns the exit
+// code. Unless there is a fatal error, the service first keeps serving for the drain delay, so that load balancers have
+// time to notice.
+func waitAndDrain(ctx context.Context, cfg config, log *slog.Logger, svc components) (exitCode int) {
+	select {
+	case <-ctx.Done():
+	case err := <-svc.fatalErrs:
+		log.Error("cannot go on", "err", err)
+		exitCode = exitUnavailable
+	}
+
+	log.Info("draining", "delay", cfg.drainDelay)
+	sdNotify(stoppingNotification(cfg))
+	svc.health.Drain()
+	svc.server.Drain()
+	if exitCode != 0 {
+		return exitCode
+	}
+
+	select {
+	case <-time.After(cfg.drainDelay):
+	case err := <-svc.fatalErrs:
+		log.Error("cannot go on", "err", err)
+	}
+	return 0
 }
 
 // stoppingNotification returns the sd_notify message that the service is stopping. It asks systemd

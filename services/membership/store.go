@@ -62,102 +62,151 @@ const (
 //   - mark, clear, put-back and recover change the repair state of one stream.
 //   - catch-up runs the server briefly before its real start.
 func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	fs := flag.NewFlagSet("unibus-membership store", flag.ContinueOnError)
-	fs.Usage = func() { fmt.Fprint(stderr, storeUsage); fs.PrintDefaults() }
-	dir := fs.String("dir", "/var/lib/unibus/jetstream", "store_dir of nats-server")
-	report := fs.String("report", storecheck.DefaultReportPath, "file for the report, beside which the service writes its orders")
-	thorough := fs.Duration("thorough", 10*time.Second, "check: how long to read files that have not changed")
-	server := fs.String("server", "/usr/lib/unibus/nats-server", "check, watch, catch-up: the nats-server binary that starts next")
-	since := fs.Int64("since", 0, "verify: the time that the first step has printed")
-	pid := fs.Int("pid", 0, "guard, stop: the process of nats-server")
-	mountsStdin := fs.Bool("mounts-stdin", false, "admit: read mountinfo from the standard input, not that of this process")
-
 	log := slog.New(slog.NewTextHandler(stderr, setting.LogOptions()))
-	command := ""
-	if len(args) > 0 && args[0] != "-h" && args[0] != "--help" {
-		command = args[0]
-		args = args[1:]
-	}
-
-	if err := setting.ParseFlags(fs, args, stderr); errors.Is(err, flag.ErrHelp) {
+	cmd, err := parseStoreCommand(args, stderr)
+	if errors.Is(err, flag.ErrHelp) {
 		return 0
-	} else if err != nil {
+	}
+	if err != nil {
 		return startupFailure(log, exitUsage, err)
 	}
 
 	// The first group doesn't open the store. lookup returns nil for any other command.
 	disk := diskCommands{
-		records: storecheck.DiskRecords(*report), storeDir: *dir, serverPID: *pid, mountsStdin: *mountsStdin, stdout: stdout, log: log,
-		clock: newClockGuard(*report), configDir: configDirOf(*report),
+		records: storecheck.DiskRecords(cmd.report), storeDir: cmd.dir, serverPID: cmd.pid, mountsStdin: cmd.mountsStdin,
+		clock: newClockGuard(cmd.report), configDir: configDirOf(cmd.report), stdout: stdout, log: log,
 	}
-	if run := disk.lookup(ctx, command); run != nil && fs.NArg() == 0 {
+	if run := disk.lookup(ctx, cmd.verb); run != nil && cmd.flags.NArg() == 0 {
 		return run()
 	}
 
-	// Use the other nodes' time if the local clock is wrong, because expired messages could otherwise look lost.
-	// CorrectedNow applies an offset that was measured earlier.
-	now := disk.clock.CorrectedNow
-
-	// Before the server starts, measure the offset afresh, which PeerClock does. That may write a file, so skip it for
-	// root, which is rejected below.
-	if command == "check" && checkNotRoot(*dir) == nil {
-		now = disk.clock.PeerClock(ctx)
-	}
-
-	store := storecheck.Open(*dir, *report, log, now)
-	store.ServerBinary = *server
-	store.ServerConfig = filepath.Join(configDirOf(*report), "nats", "nats-server.conf")
-
-	// modify is set for a command of the third group.
-	modify := map[string]func(context.Context, string) error{
-		"mark": store.MarkForQuarantine, "clear": store.Clear,
-		"put-back": store.RestoreQuarantined, "recover": store.Override,
-	}[command]
-	isValidForStore := (command == "check" || command == "watch" || command == "catch-up") && fs.NArg() == 0
-	isValidForStream := modify != nil && fs.NArg() == 1
-	isValidVerify := command == "verify" && fs.NArg() <= 1
-	if !isValidForStore && !isValidForStream && !isValidVerify {
-		fs.Usage()
+	if !cmd.isValidForStore() {
+		cmd.flags.Usage()
 		return exitUsage
 	}
-
-	if err := checkNotRoot(*dir); err != nil {
+	if err := checkNotRoot(cmd.dir); err != nil {
 		log.Error("refusing to run as root", "err", err)
 		return exitConfig
 	}
 
-	if command == "watch" {
+	store := cmd.openStore(ctx, disk)
+	switch cmd.verb {
+	case "watch":
 		runtime.GOMAXPROCS(1) // the background check shouldn't take more than one CPU from the server
 		store.Watch(ctx, watchOwnBinary())
 		return 0
-	}
-	if command == "catch-up" {
-		return disk.catchUp(ctx, store, *server, stderr)
+	case "catch-up":
+		return disk.catchUp(ctx, store, cmd.server, stderr)
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
-	defer cancel()
-	var err error
-	if modify != nil {
-		err = modify(ctx, fs.Arg(0))
-	} else if command == "verify" {
-		err = verifyStore(ctx, store, fs.Arg(0), *since, stdout)
-	} else if err = disk.waitForCatchUpExit(ctx); err == nil {
-		var notices []storecheck.DamageNotice
-		notices, err = store.Check(ctx, *thorough)
-		for _, n := range notices {
-			if n.ChosenAsSource {
-				log.Warn("the stream is recovered from this replica", "stream", n.Stream, "what", n.What)
-			} else {
-				log.Error("a replica is damaged", "stream", n.Stream, "what", n.What, "state", n.State)
-			}
-		}
-	}
-	if err != nil {
-		log.Error("the command on the store has failed", "command", command, "err", err)
+	if err := cmd.runOnce(ctx, store, disk); err != nil {
+		log.Error("the command on the store has failed", "command", cmd.verb, "err", err)
 		return exitIO
 	}
 	return 0
+}
+
+// storeCommand is the command line of a "unibus-membership store" subcommand.
+type storeCommand struct {
+	verb  string
+	flags *flag.FlagSet // also holds the arguments
+
+	dir, report, server string
+	thorough            time.Duration
+	since               int64
+	pid                 int
+	mountsStdin         bool
+}
+
+// parseStoreCommand parses the arguments after "store". It returns flag.ErrHelp if the user asked for help.
+func parseStoreCommand(args []string, stderr io.Writer) (*storeCommand, error) {
+	fs := flag.NewFlagSet("unibus-membership store", flag.ContinueOnError)
+	fs.Usage = func() { fmt.Fprint(stderr, storeUsage); fs.PrintDefaults() }
+
+	cmd := &storeCommand{flags: fs}
+	fs.StringVar(&cmd.dir, "dir", "/var/lib/unibus/jetstream", "store_dir of nats-server")
+	fs.StringVar(&cmd.report, "report", storecheck.DefaultReportPath, "file for the report, beside which the service writes its orders")
+	fs.DurationVar(&cmd.thorough, "thorough", 10*time.Second, "check: how long to read files that have not changed")
+	fs.StringVar(&cmd.server, "server", "/usr/lib/unibus/nats-server", "check, watch, catch-up: the nats-server binary that starts next")
+	fs.Int64Var(&cmd.since, "since", 0, "verify: the time that the first step has printed")
+	fs.IntVar(&cmd.pid, "pid", 0, "guard, stop: the process of nats-server")
+	fs.BoolVar(&cmd.mountsStdin, "mounts-stdin", false, "admit: read mountinfo from the standard input, not that of this process")
+
+	if len(args) > 0 && args[0] != "-h" && args[0] != "--help" {
+		cmd.verb = args[0]
+		args = args[1:]
+	}
+	return cmd, setting.ParseFlags(fs, args, stderr)
+}
+
+// isValidForStore reports whether c is one of the commands that open the store, with the right number of arguments.
+func (c *storeCommand) isValidForStore() bool {
+	switch c.verb {
+	case "check", "watch", "catch-up":
+		return c.flags.NArg() == 0
+	case "mark", "clear", "put-back", "recover":
+		return c.flags.NArg() == 1
+	case "verify":
+		return c.flags.NArg() <= 1
+	}
+	return false
+}
+
+// openStore returns the store that c works on. The caller must have checked that this process isn't root, because
+// measuring the clock may write a file.
+func (c *storeCommand) openStore(ctx context.Context, disk diskCommands) *storecheck.Store {
+	// Use the other nodes' time if the local clock is wrong, because expired messages could otherwise look lost.
+	// CorrectedNow applies an offset that was measured earlier. Before the server starts, measure it afresh.
+	now := disk.clock.CorrectedNow
+	if c.verb == "check" {
+		now = disk.clock.PeerClock(ctx)
+	}
+
+	store := storecheck.Open(c.dir, c.report, disk.log, now)
+	store.ServerBinary = c.server
+	store.ServerConfig = filepath.Join(disk.configDir, "nats", "nats-server.conf")
+	return store
+}
+
+// runOnce runs a valid command that does one job on the store and then ends, within storeTimeout.
+func (c *storeCommand) runOnce(ctx context.Context, store *storecheck.Store, disk diskCommands) error {
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	defer cancel()
+
+	stream := c.flags.Arg(0)
+	switch c.verb {
+	case "check":
+		return disk.checkStore(ctx, store, c.thorough)
+	case "verify":
+		return verifyStore(ctx, store, stream, c.since, disk.stdout)
+	case "mark":
+		return store.MarkForQuarantine(ctx, stream)
+	case "clear":
+		return store.Clear(ctx, stream)
+	case "put-back":
+		return store.RestoreQuarantined(ctx, stream)
+	case "recover":
+		return store.Override(ctx, stream)
+	}
+	return fmt.Errorf("unknown command %q", c.verb)
+}
+
+// checkStore checks and repairs the store of the stopped server, and logs each replica whose damage notice has changed.
+// It spends up to rereadTime on files that haven't changed.
+func (d diskCommands) checkStore(ctx context.Context, store *storecheck.Store, rereadTime time.Duration) error {
+	if err := d.waitForCatchUpExit(ctx); err != nil {
+		return err
+	}
+
+	notices, err := store.Check(ctx, rereadTime)
+	for _, n := range notices {
+		if n.ChosenAsSource {
+			d.log.Warn("the stream is recovered from this replica", "stream", n.Stream, "what", n.What)
+		} else {
+			d.log.Error("a replica is damaged", "stream", n.Stream, "what", n.What, "state", n.State)
+		}
+	}
+	return err
 }
 
 // configDirOf returns the configuration directory of the node whose store report is at reportPath.

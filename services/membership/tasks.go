@@ -44,6 +44,11 @@ func isPrimary(view *lease.View) bool {
 // another node must agree with its clock.
 func (c components) mayPurge() bool { return isPrimary(c.view) && c.node.IsClockConfirmed() }
 
+// newAdmin returns the operations with which a background task changes the access records.
+func (c components) newAdmin() *admin.Live {
+	return admin.New(admin.Config{Conn: c.ctrlConn, View: c.view, Store: c.store, Audit: c.audit, Now: time.Now})
+}
+
 // runEvery calls do now, and then at each interval until ctx is canceled.
 func runEvery(ctx context.Context, interval time.Duration, do func()) {
 	for {
@@ -97,7 +102,7 @@ const expiryStagger = 2 * time.Second
 // services have enforced it. That is only bookkeeping, because the user's access has already ended at the expiry time.
 // It runs until ctx is canceled.
 func expireMemberships(ctx context.Context, log *slog.Logger, svc components) {
-	live := admin.New(admin.Config{Conn: svc.ctrlConn, View: svc.view, Store: svc.store, Audit: svc.audit, Now: time.Now})
+	live := svc.newAdmin()
 	expirer := membershipExpirer{log, live.ExpireMembership, map[access.ExpiredMembership]time.Time{}}
 
 	runEvery(ctx, time.Second, func() {
@@ -156,7 +161,7 @@ const grantExpiryInterval = 5 * time.Second
 // expireGrants writes the expiry of each temporary grant for an application account to the access records, and confirms
 // that all services have enforced it. It runs until ctx is canceled. Only the primary node does the work.
 func expireGrants(ctx context.Context, log *slog.Logger, svc components) {
-	live := admin.New(admin.Config{Conn: svc.ctrlConn, View: svc.view, Store: svc.store, Audit: svc.audit, Now: time.Now})
+	live := svc.newAdmin()
 	runEvery(ctx, grantExpiryInterval, func() {
 		if _, hasLease := svc.view.Lease(); !hasLease || !isPrimary(svc.view) {
 			return
@@ -197,43 +202,15 @@ func publishNotices(ctx context.Context, svc components) {
 // rises. It also periodically removes what interrupted uploads and deletions have left behind. It runs until ctx is
 // canceled. The node serves even without the store; file requests fail with bus.Unavailable until it exists.
 func maintainBlobStore(ctx context.Context, log *slog.Logger, svc components) {
-	var (
-		storeLevel  stream.Level // the level for which the store was set up; 0 until it exists
-		nextCleanup time.Time
-		lastErr     string
-	)
-
 	// Until the View has a lease, the cluster's storage format level is unknown, and the data may await `cluster convert`.
 	if svc.view.WaitLease(ctx) != nil {
 		return
 	}
 
+	maintainer := blobMaintainer{svc: svc, log: log}
+	lastErr := ""
 	runEvery(ctx, 2*time.Second, func() {
-		now := time.Now()
-		level := svc.view.Level()
-		var err error
-		opCtx, cancel := context.WithTimeout(ctx, taskTimeout)
-
-		switch {
-		case storeLevel < level:
-			if err = svc.blobs.Bootstrap(opCtx); err == nil {
-				log.Info("the store of files is ready", "level", level)
-				storeLevel = level
-				nextCleanup = now.Add(reconcileInterval + rand.N(reconcileInterval))
-			}
-		case !now.Before(nextCleanup):
-			nextCleanup = now.Add(reconcileInterval + rand.N(reconcileInterval))
-			if !svc.mayPurge() { // only the primary node cleans up, and only if another node agrees with its clock
-				break
-			}
-			var removed int
-			if removed, err = svc.blobs.Reconcile(opCtx); removed > 0 {
-				log.Info("removed what interrupted uploads and deletions left", "files", removed)
-			}
-		}
-		cancel()
-
-		switch {
+		switch err := maintainer.maintain(ctx); {
 		case err == nil:
 			lastErr = ""
 		case err.Error() != lastErr && ctx.Err() == nil: // log each error only once
@@ -241,6 +218,50 @@ func maintainBlobStore(ctx context.Context, log *slog.Logger, svc components) {
 			log.Warn("cannot maintain the store of files", "err", err)
 		}
 	})
+}
+
+// blobMaintainer is the state of maintainBlobStore.
+type blobMaintainer struct {
+	svc components
+	log *slog.Logger
+
+	storeLevel  stream.Level // the level for which the store was set up; 0 until it exists
+	nextCleanup time.Time
+}
+
+// maintain sets up the store of files for the cluster's storage format level, or else cleans it up if that is due.
+func (m *blobMaintainer) maintain(ctx context.Context) error {
+	now := time.Now()
+	ctx, cancel := context.WithTimeout(ctx, taskTimeout)
+	defer cancel()
+
+	if level := m.svc.view.Level(); m.storeLevel < level {
+		if err := m.svc.blobs.Bootstrap(ctx); err != nil {
+			return err
+		}
+		m.log.Info("the store of files is ready", "level", level)
+		m.storeLevel = level
+		m.scheduleCleanup(now)
+		return nil
+	}
+
+	if now.Before(m.nextCleanup) {
+		return nil
+	}
+	m.scheduleCleanup(now)
+	if !m.svc.mayPurge() { // only the primary node cleans up, and only if another node agrees with its clock
+		return nil
+	}
+
+	removed, err := m.svc.blobs.Reconcile(ctx)
+	if removed > 0 {
+		m.log.Info("removed what interrupted uploads and deletions left", "files", removed)
+	}
+	return err
+}
+
+func (m *blobMaintainer) scheduleCleanup(now time.Time) {
+	m.nextCleanup = now.Add(reconcileInterval + rand.N(reconcileInterval))
 }
 
 // runWatchdog pings the systemd watchdog every two seconds until ctx is canceled, whether or not the node has a quorum.

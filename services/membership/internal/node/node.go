@@ -226,8 +226,8 @@ func (n *Node) handleStatsMessage(data []byte) {
 	n.recordAndCompareStats(data)
 }
 
-// runChecks checks the local server's health every reporting.CheckInterval and sends the results, until ctx is canceled. It has
-// its own goroutine, because a server with a hung disk responds slowly.
+// runChecks checks the local server's health every reporting.CheckInterval and sends the results, until ctx is
+// canceled. It has its own goroutine, because a server with a hung disk responds slowly.
 func (n *Node) runChecks(ctx context.Context, results chan<- checkResult) {
 	for {
 		began := time.Now()

@@ -108,9 +108,29 @@ func (c *statsCollector) collect(ctx context.Context, now time.Time) (stats node
 		return stats, err
 	}
 
-	// Fill in what the server reports directly.
+	stats = c.describeServer(&jsz)
+	free, diskSize := diskSpace(jsz.Config.Directory)
+	stats.Space.Free = free
+	stats.Warnings = resourceWarnings(c.node, stats, diskSize, now)
+
+	// On error, skip the faults, because the health check reports an unresponsive server.
+	if faults, err := c.monitor.StoreFaults(ctx, sys.UserAccount); err == nil {
+		c.faults = faults
+		c.addFaults(&stats, now)
+	}
+	stats.Idle = c.idleReplicas(&jsz, c.faults, now)
+	if measured, err := c.meter.Measure(ctx, roomStreams(&jsz, c.varz.Name), now); err == nil { // the other stats are useful without rates
+		stats.Rates = measured.Rates
+		stats.Flow = &measured.Flow // the number of messages that passed through this server
+	}
+	stats.Config = c.config.Read(ctx, c.monitor, now)
+	return stats, nil
+}
+
+// describeServer returns the part of the stats that the server reports directly, in c.varz and jsz.
+func (c *statsCollector) describeServer(jsz *sys.Jsz) nodeStats {
 	varz := &c.varz
-	stats = nodeStats{
+	stats := nodeStats{
 		Node: c.node, Server: varz.Version, Store: jsz.Config.Directory, Replicas: jsz.Replicas(),
 		MetaLeader:   jsz.Meta != nil && jsz.Meta.Leader == varz.Name,
 		Space:        bus.NodeSpace{Reserved: jsz.ReservedStorage, Limit: uint64(max(0, jsz.Config.MaxStorage))},
@@ -128,36 +148,22 @@ func (c *statsCollector) collect(ctx context.Context, now time.Time) (stats node
 		}
 	}
 
-	// Add the storage in use and the free disk space, with warnings about resources that are running out.
 	for _, account := range jsz.Accounts {
 		stats.Space.Used += account.LocalStorage()
 	}
-	stats.LeaderCount, stats.Streams = c.ledStreams(&jsz)
+	stats.LeaderCount, stats.Streams = c.ledStreams(jsz)
+	return stats
+}
 
-	diskSize := uint64(0)
-	stats.Space.Free, diskSize = diskSpace(jsz.Config.Directory)
-	stats.Warnings = resourceWarnings(c.node, stats, diskSize, now)
+// addFaults adds to stats what c.faults says about the room and file streams: warnings for the lasting faults, and
+// which replicas are behind.
+func (c *statsCollector) addFaults(stats *nodeStats, now time.Time) {
+	stats.CatchingUp = slices.ContainsFunc(c.faults, func(f sys.StoreFault) bool { return f.Kind == sys.FaultCopying })
 
-	// Add warnings for the room and file streams with lasting faults, and mark the replicas that are behind. On error,
-	// skip this, because the health check reports an unresponsive server.
-	if faults, err := c.monitor.StoreFaults(ctx, sys.UserAccount); err == nil {
-		c.faults = faults
-		stats.CatchingUp = slices.ContainsFunc(faults, func(f sys.StoreFault) bool { return f.Kind == sys.FaultCopying })
-		lastSeqOf := func(name string) uint64 { return stats.Replicas[name].LastSeq }
-
-		// The server says "copying" even if no messages arrive. markStalled changes such a fault to "behind".
-		stats.Warnings = append(stats.Warnings, c.persistentFaults(c.progress.markStalled(faults, lastSeqOf), now)...)
-		markBehind(stats.Replicas, faults)
-	}
-
-	// Add the replicas that have failed or have no leader, the message traffic, and the server's configuration.
-	stats.Idle = c.idleReplicas(&jsz, c.faults, now)
-	if measured, err := c.meter.Measure(ctx, roomStreams(&jsz, varz.Name), now); err == nil { // the other stats are useful without rates
-		stats.Rates = measured.Rates
-		stats.Flow = &measured.Flow // the number of messages that passed through this server
-	}
-	stats.Config = c.config.Read(ctx, c.monitor, now)
-	return stats, nil
+	// The server says "copying" even if no messages arrive. markStalled changes such a fault to "behind".
+	faults := c.progress.markStalled(c.faults, func(name string) uint64 { return stats.Replicas[name].LastSeq })
+	stats.Warnings = append(stats.Warnings, c.persistentFaults(faults, now)...)
+	markBehind(stats.Replicas, c.faults)
 }
 
 // ledStreams returns how many streams the local server leads, and the fullest of those that have a size limit, fullest

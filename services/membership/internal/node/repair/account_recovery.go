@@ -171,8 +171,8 @@ func addLiveAccountReplicas(ctx context.Context, monitor *sys.Monitor, ids []str
 	requests.Wait()
 }
 
-// troubledAccountStreamsLocked returns up to reporting.MaxNotices application streams whose local replica is corrupt, waiting for
-// a replacement, or stalled.
+// troubledAccountStreamsLocked returns up to reporting.MaxNotices application streams whose local replica is corrupt,
+// waiting for a replacement, or stalled.
 func (m *Manager) troubledAccountStreamsLocked() (ids []string) {
 	for _, notice := range m.storeReport.Notices {
 		if storecheck.IsAccountStream(notice.Stream) && (notice.AwaitsReplacement() || notice.UsesDamagedFiles()) {

@@ -128,14 +128,15 @@ func readLiveReplicas(ctx context.Context, monitor *sys.Monitor) (map[string]*li
 	ctx, cancel := context.WithTimeout(ctx, reporting.CheckTimeout)
 	defer cancel()
 
-	groups, err := readRaftGroups(ctx, monitor, "SYS", "" /* all groups */)
+	systemGroups, err := readRaftGroups(ctx, monitor, "SYS", allGroups)
 	if err != nil {
 		return nil, err
 	}
-	byStream := map[string]*liveReplica{storecheck.MetaGroup: groups[storecheck.MetaGroup]}
+	byStream := map[string]*liveReplica{storecheck.MetaGroup: systemGroups[storecheck.MetaGroup]}
 
 	for _, account := range []string{reporting.ControlAccount, sys.UserAccount} { // the accounts with the control streams and with the rooms' streams
-		if groups, err = readRaftGroups(ctx, monitor, account, "" /* all groups */); err != nil {
+		groups, err := readRaftGroups(ctx, monitor, account, allGroups)
+		if err != nil {
 			return nil, err
 		}
 		streams, err := monitor.Streams(ctx, account)
@@ -155,7 +156,10 @@ func readLiveReplicas(ctx context.Context, monitor *sys.Monitor) (map[string]*li
 	return byStream, nil
 }
 
-// readRaftGroups reads an account's Raft groups from /raftz: the named one, or all of them if group is empty.
+// allGroups stands for every Raft group of an account, in place of a group's name.
+const allGroups = ""
+
+// readRaftGroups reads an account's Raft groups from /raftz: the named one, or allGroups.
 func readRaftGroups(ctx context.Context, monitor *sys.Monitor, account, group string) (map[string]*liveReplica, error) {
 	groups, err := monitor.RaftGroups(ctx, account, group)
 	replicas := map[string]*liveReplica{}

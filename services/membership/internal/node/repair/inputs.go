@@ -65,7 +65,8 @@ func (m *Manager) RecordPeerReport(node string, r Report) {
 // because it is waiting for messages or a write has failed.
 func (m *Manager) RecordStalled(account string, faults []sys.StoreFault) {
 	faults = slices.DeleteFunc(slices.Clone(faults), func(f sys.StoreFault) bool {
-		// A failed write in reporting.ControlAccount (the control plane) is handled elsewhere, as a fault of the whole node.
+		// A failed write in reporting.ControlAccount (the control plane) is handled elsewhere, as a fault of the whole
+		// node.
 		hasFailed := f.Kind == sys.FaultWriteFailed && account != reporting.ControlAccount
 		isStalled := f.Kind == sys.FaultCopying || hasFailed
 		return f.Stream == "" || !isStalled

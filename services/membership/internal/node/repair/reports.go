@@ -83,8 +83,9 @@ func (m *Manager) IsStoreUninspected(currentSince time.Time) bool {
 		return false // there is no store check to wait for
 	}
 
-	// The server may have answered that health check up to reporting.CheckTimeout later, so the inspection must have begun after
-	// that. Compare ages rather than times, because the age of currentSince stays right if the clock is set back.
+	// The server may have answered that health check up to reporting.CheckTimeout later, so the inspection must have
+	// begun after that. Compare ages rather than times, because the age of currentSince stays right if the clock is set
+	// back.
 	now := m.cfg.Now()
 	m.mu.Lock()
 	defer m.mu.Unlock()
