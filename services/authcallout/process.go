@@ -337,29 +337,7 @@ func (p *process) serve(ctx context.Context) int {
 	verified := make(chan error, 1)
 	go func() { verified <- p.verifyCallout(loginCtx) }()
 	p.setStatus("waiting for a lease")
-	exitCode := 0
-loop:
-	for {
-		select {
-		case <-ctx.Done():
-			break loop
-		case held := <-p.leaseChanges:
-			p.handleLeaseChange(ctx, held)
-		case err := <-p.connErrors:
-			p.log.Error("cannot go on", "err", err)
-			exitCode = exitUnavailable
-			break loop
-		case err := <-verified:
-			if err != nil {
-				exitCode = logStartupError(p.log, exitConfig, err)
-				break loop
-			}
-			p.isVerified.Store(true)
-			p.log.Info("verified: the local server asks this service about unknown clients, and refuses them")
-		case <-bus.NextTick(time.Now(), statusInterval):
-			p.reportStatus(ctx)
-		}
-	}
+	exitCode := p.handleEvents(ctx, verified)
 
 	_, _ = daemon.SdNotify(false, daemon.SdNotifyStopping)
 	p.isVerified.Store(false)
@@ -372,6 +350,30 @@ loop:
 	background.Wait()
 	p.log.Info("stopped")
 	return exitCode
+}
+
+// handleEvents is the service's main loop. It runs until ctx is canceled or the service fails, and returns the exit
+// code. verified receives the result of the startup self-test.
+func (p *process) handleEvents(ctx context.Context, verified <-chan error) int {
+	for {
+		select {
+		case <-ctx.Done():
+			return 0
+		case held := <-p.leaseChanges:
+			p.handleLeaseChange(ctx, held)
+		case err := <-p.connErrors:
+			p.log.Error("cannot go on", "err", err)
+			return exitUnavailable
+		case err := <-verified:
+			if err != nil {
+				return logStartupError(p.log, exitConfig, err)
+			}
+			p.isVerified.Store(true)
+			p.log.Info("verified: the local server asks this service about unknown clients, and refuses them")
+		case <-bus.NextTick(time.Now(), statusInterval):
+			p.reportStatus(ctx)
+		}
+	}
 }
 
 // handleNodeReport handles a health report from this node's membership service. If the node is out of service, this

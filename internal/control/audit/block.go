@@ -110,8 +110,7 @@ func decodeBlock(data []byte) (b block[bus.AuditEntry], sig []byte, err error) {
 		return b, nil, fmt.Errorf("instance %.40q", b.Instance)
 	case b.N < 1 || b.N > maxBlockNumber:
 		return b, nil, fmt.Errorf("number %d", b.N)
-	case b.N == 1 && (b.Prev != "" || b.PrevSeq > 0), b.N > 1 && (!hashPattern.MatchString(b.Prev) || b.PrevSeq == 0):
-		// Block 1 has no predecessor, and every other block needs its predecessor's hash and sequence.
+	case !b.hasValidLink():
 		return b, nil, fmt.Errorf("block %d cannot follow %.40q", b.N, b.Prev)
 	case len(b.Entries) > maxBlockEntries:
 		return b, nil, fmt.Errorf("%d entries", len(b.Entries))
@@ -121,8 +120,7 @@ func decodeBlock(data []byte) (b block[bus.AuditEntry], sig []byte, err error) {
 	}
 
 	for name, ref := range b.Heads {
-		if !instancePattern.MatchString(name) || ref.N < 1 || ref.N > maxBlockNumber || ref.Seq < 1 ||
-			!hashPattern.MatchString(ref.Hash) {
+		if !instancePattern.MatchString(name) || !ref.isWellFormed() {
 			return b, nil, fmt.Errorf("the head of %.40q is malformed", name)
 		}
 	}
@@ -135,6 +133,19 @@ func decodeBlock(data []byte) (b block[bus.AuditEntry], sig []byte, err error) {
 		return b, nil, errors.New("the signature is malformed")
 	}
 	return b, sig, nil
+}
+
+// hasValidLink reports whether b's reference to its predecessor is well formed. Block 1 has no predecessor, and every
+// other block needs its predecessor's hash and sequence.
+func (b block[E]) hasValidLink() bool {
+	if b.N == 1 {
+		return b.Prev == "" && b.PrevSeq == 0
+	}
+	return hashPattern.MatchString(b.Prev) && b.PrevSeq > 0
+}
+
+func (r blockRef) isWellFormed() bool {
+	return 1 <= r.N && r.N <= maxBlockNumber && r.Seq >= 1 && hashPattern.MatchString(r.Hash)
 }
 
 // hasValidSignature reports whether sig is a valid signature of the stored checkpoint data by the user nkey signer.

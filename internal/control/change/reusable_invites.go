@@ -296,38 +296,24 @@ func mustRevokeWithInvite(u bus.User) bool { return u.Status != bus.Revoked && u
 // A user can dodge one pass by getting a new key while it runs. So passes are repeated until one finds nobody to
 // revoke.
 func (b *batch) revokeEnrolledUsers(ctx context.Context, id string) (revoked []bus.UserKey, err error) {
-	// Go on while the last pass has added to revoked. countBeforeRound is -1, which never equals a length, when a pass
-	// is needed regardless: at the start, and after a user has dodged.
-	for countBeforeRound := -1; countBeforeRound != len(revoked); {
-		countBeforeRound = len(revoked)
+	for {
 		if err := b.barrier(ctx); err != nil { // catch up with all stored records
 			return revoked, err
 		}
 
+		foundAny := false
 		for listed := range access.EnrolledUsers(b.State(), id) {
 			if !mustRevokeWithInvite(listed.User) {
 				continue
 			}
 
-			// Revoke the user. The callback returns the record to write, or nil to write nothing.
-			didRevoke := false
-			err := b.commitUser(ctx, revocationWriteQueue, func(state access.State) (*bus.User, error) {
-				u, _, known := state.User(listed.Key)
-
-				// Check again with the latest record. If the user still qualifies, markRevoked changes u.
-				didRevoke = known && mustRevokeWithInvite(u) && markRevoked(state, &u)
-				if !didRevoke {
-					// Somebody has changed the record since it was listed. That may have been a key rotation, whose new
-					// key isn't in this pass's list.
-					countBeforeRound = -1
-					return nil, nil
-				}
-				return &u, nil
-			})
+			// Another pass is needed even if this user isn't revoked after all. Somebody has then changed the record since
+			// it was listed. That may have been a key rotation, whose new key isn't in this pass's list.
+			foundAny = true
+			didRevoke, err := b.revokeEnrolledUser(ctx, listed.Key)
 			if err != nil {
 				return revoked, err
 			}
-
 			if didRevoke {
 				revoked = append(revoked, listed.Key)
 			}
@@ -339,8 +325,25 @@ func (b *batch) revokeEnrolledUsers(ctx context.Context, id string) (revoked []b
 				}
 			}
 		}
+		if !foundAny {
+			return revoked, nil
+		}
 	}
-	return revoked, nil
+}
+
+// revokeEnrolledUser revokes a user of a withdrawn invite, unless their latest record no longer calls for that.
+func (b *batch) revokeEnrolledUser(ctx context.Context, key bus.UserKey) (didRevoke bool, err error) {
+	err = b.commitUser(ctx, revocationWriteQueue, func(state access.State) (*bus.User, error) {
+		didRevoke = false // this callback runs again after a lost compare-and-set
+		if u, _, known := state.User(key); known && mustRevokeWithInvite(u) {
+			didRevoke = markRevoked(state, &u)
+			if didRevoke {
+				return &u, nil
+			}
+		}
+		return nil, nil // write nothing
+	})
+	return didRevoke, err
 }
 
 // describeWithdrawal returns the summary (Result.What) for withdrawing invite id and revoking its users. It counts

@@ -216,8 +216,7 @@ func (v *View) WaitSeen(ctx context.Context, seq uint64) error {
 }
 
 // waitUntil blocks until cond returns true. It calls cond with mu held, and again whenever the View changes. If ctx is
-// canceled first, it returns a bus.Unavailable error that names one of three causes: a slow load, a missing stream, or
-// else a cluster without a quorum.
+// canceled first, it returns an error that says why the View isn't current.
 func (v *View) waitUntil(ctx context.Context, cond func() bool) error {
 	for {
 		v.mu.Lock()
@@ -231,34 +230,33 @@ func (v *View) waitUntil(ctx context.Context, cond func() bool) error {
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			v.mu.RLock()
-			fault := cmp.Or(v.fault, "no answer in time") // why the View isn't current
-			load := v.progress
-			tooOld := v.levels.tooOld
-			v.mu.RUnlock()
-
-			// A service waits for the conversion, but for a command it is the final answer.
-			if tooOld != nil && v.cfg.Brief {
-				return tooOld
-			}
-
-			// A slow load. That isn't a lack of quorum, because only a quorum can create the consumer.
-			if load.loaded < load.total {
-				return bus.E(bus.Unavailable, "still loading, %d of %d records: %s", load.loaded, load.total, fault).
-					WithHint("repeat the command, with a longer --timeout or none")
-			}
-
-			// A missing stream. In that case fault is the constant faultAbsent, "<problem>: <command that fixes it>".
-			// Its two halves become the message and the hint.
-			if problem, fixCommand, _ := strings.Cut(faultAbsent, ": "); fault == faultAbsent {
-				return bus.E(bus.Unavailable, "%s", problem).WithHint("%s", bus.ShellLiteral(fixCommand))
-			}
-
-			// Otherwise the cluster isn't responding, which points to a lack of quorum.
-			return bus.E(bus.Unavailable, "%s: %s", quorum.TimedOut, fault).
-				WithHint("unibusctl cluster status")
+			return v.notCurrentError()
 		}
 	}
+}
+
+// notCurrentError explains why a wait for the View has timed out. The error is normally bus.Unavailable, and names one
+// of three causes: a slow load, a missing stream, or else a cluster without a quorum.
+func (v *View) notCurrentError() error {
+	v.mu.RLock()
+	fault := cmp.Or(v.fault, "no answer in time")
+	load := v.progress
+	tooOld := v.levels.tooOld
+	v.mu.RUnlock()
+
+	switch {
+	case tooOld != nil && v.cfg.Brief: // a service waits for the conversion, but for a command it is the final answer
+		return tooOld
+	case load.loaded < load.total: // not a lack of quorum, because only a quorum can create the consumer
+		return bus.E(bus.Unavailable, "still loading, %d of %d records: %s", load.loaded, load.total, fault).
+			WithHint("repeat the command, with a longer --timeout or none")
+	case fault == faultAbsent: // the stream is missing
+		problem, fixCommand, _ := strings.Cut(faultAbsent, ": ")
+		return bus.E(bus.Unavailable, "%s", problem).WithHint("%s", bus.ShellLiteral(fixCommand))
+	}
+
+	// The cluster isn't responding, which points to a lack of quorum.
+	return bus.E(bus.Unavailable, "%s: %s", quorum.TimedOut, fault).WithHint("unibusctl cluster status")
 }
 
 // wake wakes all callers of waitUntil. The caller holds mu.

@@ -571,28 +571,33 @@ func RaiseReplicas(ctx context.Context, nc *nats.Conn, progress func(string)) ([
 		}
 	}
 
-	// For each stream, poll until it has a leader, all followers are current, and a test write succeeds (Written).
 	for i := range results {
-		result := &results[i]
-		for !result.Written {
-			health := stream.HealthOf(ctx, nc, result.Stream)
-			result.Replicas = health.Replicas
-			result.Leader = health.Leader
-			result.FollowersCurrent = health.FollowersCurrent
-			if health.Err == nil && health.Leader != "" && health.FollowersCurrent == stream.Replicas-1 {
-				result.Written = stream.Probe(ctx, nc, result.Stream) == nil
-			}
-			if result.Written {
-				continue // this stream is done, so the inner loop ends without a pause
-			}
-
-			// Pause before the next poll. That fails once ctx is canceled or times out.
-			if stream.Pause(ctx, healthPollInterval) != nil {
-				return results, bus.E(bus.Unavailable, "stream %s: leader=%s followers_current=%d/%d: not confirmed in time",
-					result.Stream, health.Leader, health.FollowersCurrent, stream.Replicas-1).
-					WithHint("run the command again to confirm that the replicas are current")
-			}
+		if err := confirmReplicas(ctx, nc, &results[i]); err != nil {
+			return results, err
 		}
 	}
 	return slices.Clip(results), nil
+}
+
+// confirmReplicas polls result.Stream until it has a leader, all followers are current, and a test write succeeds. It
+// keeps the latest observation in result, and returns a bus.Unavailable error if ctx is done first.
+func confirmReplicas(ctx context.Context, nc *nats.Conn, result *ReplicaResult) error {
+	for {
+		health := stream.HealthOf(ctx, nc, result.Stream)
+		result.Replicas = health.Replicas
+		result.Leader = health.Leader
+		result.FollowersCurrent = health.FollowersCurrent
+		if health.Err == nil && health.Leader != "" && health.FollowersCurrent == stream.Replicas-1 {
+			result.Written = stream.Probe(ctx, nc, result.Stream) == nil
+		}
+		if result.Written {
+			return nil
+		}
+
+		if err := stream.Pause(ctx, healthPollInterval); err != nil {
+			return bus.E(bus.Unavailable, "stream %s: leader=%s followers_current=%d/%d: not confirmed in time",
+				result.Stream, health.Leader, health.FollowersCurrent, stream.Replicas-1).
+				WithHint("run the command again to confirm that the replicas are current")
+		}
+	}
 }

@@ -36,39 +36,48 @@ func (s *Store) prefetchFiles(ctx context.Context, roomID bus.RoomID, blobs []bu
 	go func() {
 		defer close(ahead)
 		for _, blob := range blobs {
-			var failure atomic.Pointer[error] // once a chunk has failed, the file's remaining chunks aren't requested
-			for index := range countChunks(blob) {
-				result := make(chan fetchedChunk, 1)
-				select {
-				case ahead <- result:
-				case <-ctx.Done():
-					return
-				}
-
-				if err := failure.Load(); err != nil {
-					result <- fetchedChunk{err: *err}
-					continue
-				}
-
-				// Limit the number of concurrent requests. Small chunks have a limit of their own, because it takes
-				// more of them to saturate the network.
-				pool := s.largeChunkSlots
-				if blob.Size-index*ChunkSize <= smallChunkBytes {
-					pool = s.smallChunkSlots
-				}
-				pool <- struct{}{} // wait for a free slot
-				go func() {
-					defer pool.release()
-					data, err := s.readChunk(ctx, roomID, blob, index)
-					if err != nil {
-						failure.Store(&err)
-					}
-					result <- fetchedChunk{data, err}
-				}()
+			if err := s.prefetchFile(ctx, roomID, blob, ahead); err != nil {
+				return // ctx is canceled
 			}
 		}
 	}()
 	return ahead
+}
+
+// prefetchFile starts reading each chunk of blob, and sends the channel for its result to ahead, in order. It blocks
+// while ahead is full, and returns an error only if ctx is canceled.
+func (s *Store) prefetchFile(ctx context.Context, roomID bus.RoomID, blob bus.StoredBlob, ahead chan<- chan fetchedChunk) error {
+	var failure atomic.Pointer[error] // once a chunk has failed, the file's remaining chunks aren't requested
+	for index := range countChunks(blob) {
+		result := make(chan fetchedChunk, 1)
+		select {
+		case ahead <- result:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+
+		if err := failure.Load(); err != nil {
+			result <- fetchedChunk{err: *err}
+			continue
+		}
+
+		// Limit the number of concurrent requests. Small chunks have a limit of their own, because it takes more of them
+		// to saturate the network.
+		pool := s.largeChunkSlots
+		if blob.Size-index*ChunkSize <= smallChunkBytes {
+			pool = s.smallChunkSlots
+		}
+		pool <- struct{}{} // wait for a free slot
+		go func() {
+			defer pool.release()
+			data, err := s.readChunk(ctx, roomID, blob, index)
+			if err != nil {
+				failure.Store(&err)
+			}
+			result <- fetchedChunk{data, err}
+		}()
+	}
+	return nil
 }
 
 // read passes the chunks of the next file, which must be blob, to emit. A bus.NotFound error means that the file was

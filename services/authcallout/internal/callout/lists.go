@@ -60,15 +60,7 @@ func (e *Enforcer) applyServerList(list *sys.Listing, listedAt time.Time, onlyUs
 
 		// The connection is new to this service, so check it, and start closing it if it is forbidden.
 		added := e.handleConnect(srv, row, "sweep")
-		isBeingClosed := added.kick != nil
-		hasTags := added.Revision != 0 // a credential's tags record the access with which it was issued
-
-		// A connect event should have revealed a forbidden connection sooner, so report it unless that event still
-		// arrives. Without tags, the connection may never have had the permission for which it is being closed.
-		if isBeingClosed && hasTags {
-			e.awaitingEvent[added.id] = true
-			time.AfterFunc(connEventTimeout, func() { e.reportMissedEvent(added) })
-		}
+		e.expectConnectEvent(added)
 	}
 
 	// Remove the connections that the list lacks, unless they are newer than the list.
@@ -84,6 +76,20 @@ func (e *Enforcer) applyServerList(list *sys.Listing, listedAt time.Time, onlyUs
 	for user, conns := range knownByUser {
 		e.recheckConns(user, conns)
 		e.scheduleLimitCheck(user)
+	}
+}
+
+// expectConnectEvent arranges to report conn, which only a server's list has revealed, if it is forbidden. A connect
+// event should have revealed it sooner, so the report is made unless that event still arrives.
+func (e *Enforcer) expectConnectEvent(conn *connection) {
+	isBeingClosed := conn.kick != nil
+
+	// A credential's tags record the access with which it was issued. Without tags, the connection may never have had
+	// the permission for which it is being closed.
+	hasTags := conn.Revision != 0
+	if isBeingClosed && hasTags {
+		e.awaitingEvent[conn.id] = true
+		time.AfterFunc(connEventTimeout, func() { e.reportMissedEvent(conn) })
 	}
 }
 

@@ -48,11 +48,7 @@ func (e *Enforcer) notifyGainedAccess(user *userConns, conns []*connection, prev
 		conn.hintedAccess = current                   // don't ask again for this access
 		if !notified && session.Login.Account == "" { // no notice reaches an application account
 			notified = true
-			var notices []notice
-			if previous != nil && previous != current {
-				notices = diffNotices(previous, current, e.view.State())
-			}
-			e.notify(user.key, append(notices, notice{bus.NoticeReauthenticate, bus.Notice{V: 1}}))
+			e.notifyToReauthenticate(user.key, previous, current)
 		}
 
 		// The session lacks something, but may still suffice. That is so if the only change is that a room has become
@@ -66,6 +62,16 @@ func (e *Enforcer) notifyGainedAccess(user *userConns, conns []*connection, prev
 		// replaced this one.
 		e.requestReconnect(conn, "widened", func() bool { return conn.hintedAccess == current })
 	}
+}
+
+// notifyToReauthenticate tells user what has changed from previous to current access, if previous is known, and that
+// they should log in again.
+func (e *Enforcer) notifyToReauthenticate(user bus.UserKey, previous, current *access.Access) {
+	var notices []notice
+	if previous != nil && previous != current {
+		notices = diffNotices(previous, current, e.view.State())
+	}
+	e.notify(user, append(notices, notice{bus.NoticeReauthenticate, bus.Notice{V: 1}}))
 }
 
 // isNotifierFor reports whether this instance is responsible for sending reconnect requests and notices to the clients
@@ -119,7 +125,7 @@ func (e *Enforcer) notifyLostAccess(user *userConns, previous, current *access.A
 	for _, conn := range user.conns {
 		if e.isNotifierFor(conn.id.server.node) {
 			e.notify(user.key, diffNotices(previous, current, e.view.State()))
-			return false
+			break
 		}
 	}
 	return false
