@@ -270,30 +270,30 @@ func (u User) validateLogins() error {
 // user still loses the account when they leave the group. To give them an independent grant, or more than the group
 // does, set Expires. An expiry never lifts a revocation or a limit.
 type GrantChange struct {
-	Rights    *AccountRights
-	Expires   bool       // set the expiry to ExpiresAt
-	ExpiresAt *time.Time // nil: permanently
-	Default   bool       // make it the user's default account: see User.DefaultAccount
+	Rights    *AccountRights `json:"rights,omitempty" doc:"The permissions to grant."`
+	Expires   bool           `json:"set_expiry,omitempty" doc:"Set to true to replace the expiry with expires_at."`               // set the expiry to ExpiresAt
+	ExpiresAt *time.Time     `json:"expires_at,omitempty" doc:"With set_expiry, when the access expires. Omit it for no expiry."` // nil: permanently
+	Default   bool           `json:"default,omitempty" doc:"Set to true to make this the user's default account."`                // make it the user's default account: see User.DefaultAccount
 
 	// Amend applies the patterns of Rights to the user's present rights instead of replacing them: an allow list replaces the
 	// present allow list of its direction, and a deny list is added to the present denies. Presets, responses and an inbox
 	// replace the present ones if Rights has any.
-	Amend bool
+	Amend bool `json:"amend,omitempty" doc:"Set to true to merge rights into the existing permissions."`
 
 	// Replace lets read-only or subscribe-only Rights lift the user's earlier restrictions, such as deny rules.
-	Replace bool
+	Replace bool `json:"replace,omitempty" doc:"Set to true to let read-only or subscribe-only rights lift the user's earlier restrictions."`
 
 	// MaxConnections replaces the grant's limit, and 0 removes it.
-	MaxConnections *ConnectionLimit
+	MaxConnections *ConnectionLimit `json:"max_connections,omitempty" doc:"The most connections that the user may open to the account, or 0 for no limit."`
 
 	// Temporary makes the named rights and limit an exception until ExpiresAt. If they exceed the user's present
 	// grant, that grant applies again afterwards; without Temporary it is replaced. Temporary has no effect without
 	// ExpiresAt.
-	Temporary bool
+	Temporary bool `json:"temporary,omitempty" doc:"Set to true to apply rights and max_connections only until expires_at."`
 
 	// FollowGroups resets a single sign-on user to whatever their groups grant, now and later, which may be nothing. It
 	// removes their individual grant, their limits and any revocation. It can't be combined with other fields.
-	FollowGroups bool
+	FollowGroups bool `json:"follow_groups,omitempty" doc:"Set to true to give a single sign-on user whatever their groups grant."`
 }
 
 // ChangeRights returns the change for a command that specifies the permissions in rights, which may be nil. Unless

@@ -16,20 +16,20 @@ type UserQuery struct {
 
 // UserPatch contains changes of a user. A nil field changes nothing.
 type UserPatch struct {
-	Handle    *Handle
-	Role      *Role
-	Expires   bool       // set the expiry to ExpiresAt
-	ExpiresAt *time.Time // nil if the access never expires
-	Budget    *int       // quota, as a multiple of the default member limits
-	Machine   *bool      // see User.Machine
-	NoAccount bool       // unlink the single sign-on account, so that it no longer controls access
-	Revision  uint64     // revision of the record that the caller has read: Conflict if it has changed since; 0 accepts any
+	Handle    *Handle    `json:"-"`
+	Role      *Role      `json:"role,omitempty" doc:"The user's new role in the cluster."`
+	Expires   bool       `json:"set_expiry,omitempty" doc:"Set to true to replace the expiry with expires_at."`                      // set the expiry to ExpiresAt
+	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"With set_expiry, when the user's access expires. Omit it for no expiry."` // nil if the access never expires
+	Budget    *int       `json:"budget,omitempty" doc:"The user's quota, as a multiple of the default limits for a member."`         // quota, as a multiple of the default member limits
+	Machine   *bool      `json:"machine,omitempty" doc:"Whether the user is a machine user (a host or application)."`                // see User.Machine
+	NoAccount bool       `json:"-"`                                                                                                  // unlink the single sign-on account, so that it no longer controls access
+	Revision  uint64     `json:"-"`                                                                                                  // revision of the record that the caller has read: Conflict if it has changed since; 0 accepts any
 
-	NoDefaultAccount bool // clears the user's default account: see User.DefaultAccount
+	NoDefaultAccount bool `json:"no_default_app_account,omitempty" doc:"Set to true to clear the user's default account."` // clears the user's default account: see User.DefaultAccount
 
 	// DisableKey permanently disables the key of a machine: see User.KeyDisabled. It closes the connections that use the key, and
 	// ends the login tokens that were created with it.
-	DisableKey bool
+	DisableKey bool `json:"disable_key,omitempty" doc:"Set to true to permanently disable a machine user's key."`
 }
 
 // Validate checks the patch's quota multiplier (Budget) and expiry.
@@ -170,30 +170,30 @@ func (p RoomPatch) Apply(r Room) (Room, error) {
 
 // MemberGrant is the request to add a user to a room, or to change their role.
 type MemberGrant struct {
-	Role RoomRole
+	Role RoomRole `json:"role"`
 	// ExpiresAt makes the role temporary. When it expires, the user returns to their permanent role, or leaves the
 	// room. Nil means that the role is permanent.
 	//
 	// Without Replace, a grant fails with a Conflict error if it would make a temporary or single sign-on membership
 	// permanent, or if it has an expiry and the member's permanent role is at least as high.
-	ExpiresAt *time.Time
-	Admission []byte // for an encrypted room: an owner's signed consent that the user gets the room's key (package seal)
+	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"When the role expires. Omit it for a permanent role."`
+	Admission []byte     `json:"-"` // for an encrypted room: an owner's signed consent that the user gets the room's key (package seal)
 	// Asked makes the grant the approval of the user's access request. The user need not accept an invitation, and gets
 	// no more than they requested. If no request is pending, the grant fails with a NotFound error.
-	Asked bool
+	Asked bool `json:"-"`
 
 	// Topics limits the member to some topics. If it is nil, a present or former member keeps the limits that they last
 	// had, unless AllTopics is set, and anybody else gets the whole room. To change only the topics, repeat the member's
 	// Role and ExpiresAt: a membership that ends with a single sign-on group or with another room then keeps that end.
-	Topics    *TopicPermissions
-	AllTopics bool
+	Topics    *TopicPermissions `json:"topics,omitempty" doc:"Restricts the member to these topics."`
+	AllTopics bool              `json:"all_topics,omitempty" doc:"Set to true to remove the member's topic restrictions."`
 
 	// Replace makes the grant replace all of a member's roles in one write. At ExpiresAt, the member then gets the role
 	// Afterwards, or leaves the room if that is empty. The membership no longer depends on a single sign-on group.
 	// If it ends a permanent role that no group gave, no group or reusable invite adds the user again. Only nodes with
 	// ReplaceMemberFeature accept these two fields.
-	Replace    bool
-	Afterwards RoomRole
+	Replace    bool     `json:"replace,omitempty" doc:"Set to true to replace all of the member's roles."`
+	Afterwards RoomRole `json:"afterwards,omitempty" doc:"With replace, the lower role that the member gets after expires_at."`
 }
 
 // ReplaceMemberFeature is the entry of ClusterNode.Features with which a node says that it accepts MemberGrant.Replace.

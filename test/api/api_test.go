@@ -241,6 +241,9 @@ func (a *apiWorld) testGrantsAndTokens(t *testing.T) {
 	a.AdminClient.Want(t, http.StatusConflict, "POST", grant+"/preview", jsonObject{"max_connections": 2})
 	a.AdminClient.Want(t, http.StatusOK, "POST", grant+"/preview", jsonObject{"rights": jsonObject{"mode": "full"}, "max_connections": 2})
 	user.Want(t, http.StatusForbidden, "POST", grant+"/preview", jsonObject{})
+	a.AdminClient.Want(t, http.StatusOK, "POST", "/v1/access/preview", jsonObject{})
+	a.AdminClient.Want(t, http.StatusBadRequest, "POST", "/v1/access/preview", jsonObject{"changes": []any{jsonObject{"action": "patch_user"}}})
+	user.Want(t, http.StatusForbidden, "POST", "/v1/access/preview", jsonObject{})
 	a.AdminClient.MustChange(t, "PUT", grant, jsonObject{"rights": jsonObject{"mode": "subscribe-only"}})
 	user.Want(t, http.StatusBadRequest, "POST", tokens, jsonObject{})
 	var made struct{ Token bus.LoginTokenCreated }

@@ -189,7 +189,7 @@ var (
 		showMe showBudget listUsers showUser listFormerNames explainAccess listGrants listLoginTokens
 		listInvites showSSO listRooms showRoom listMembers listResponders listRequests listHooks listForwards listConnections
 		listUserConnections getCluster listAudit listRoomAudit exportAudit verifyAudit listAppAccounts listAppStreams listAppConsumers listAttention
-		listQueueSettings getConsumerUsage listCredentials listDepartedUsers diagnoseUser listConnectionEvents`)
+		listQueueSettings getConsumerUsage listCredentials listDepartedUsers diagnoseUser listConnectionEvents previewPlan`)
 	// ownRoutes change only the caller's own settings, rooms and requests, and are open to every user. enroll is for new keys.
 	ownRoutes = strings.Fields("setConsent setEncryptionKey createRoom askForAccess enroll")
 )

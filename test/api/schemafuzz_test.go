@@ -570,6 +570,10 @@ func (f *schemaFuzz) object(rng *rand.Rand, c *fuzzCase, schema map[string]any) 
 		if c.i < len(f.ops) {
 			out = map[string]any{}
 		}
+	case "previewPlan": // a change needs the fields of its action
+		if c.i < len(f.ops) {
+			out = map[string]any{}
+		}
 	case "createLoginToken":
 		if c.i < len(f.ops) {
 			out = map[string]any{"rooms": true}

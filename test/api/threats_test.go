@@ -379,6 +379,7 @@ func (th *threatWorld) testRoutePermissionsByRole(t *testing.T) {
 		{"GET", "/v1/users/m-guest/credentials", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"PUT", "/v1/users/m-guest/grants/shop", func(*team.Person) any { return jsonObject{} }, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"POST", "/v1/users/m-guest/grants/shop/preview", func(*team.Person) any { return jsonObject{} }, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
+		{"POST", "/v1/access/preview", func(*team.Person) any { return jsonObject{} }, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"GET", "/v1/app-accounts", nil, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
 		{"GET", "/v1/app-accounts?user=m-guest", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"GET", "/v1/app-streams", nil, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},

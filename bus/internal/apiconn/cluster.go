@@ -167,6 +167,11 @@ func (c *Cluster) acceptResponse(i int, resp *Response, maybeApplied bool) *Resp
 	return resp
 }
 
+// PreferNextNode makes the next call start with the node that follows the preferred one.
+func (c *Cluster) PreferNextNode() {
+	c.updatePreferredNode(int(c.preferredNode.Load()), false /* works */)
+}
+
 // updatePreferredNode chooses the node that the next call tries first. If node i works, it becomes the preferred node.
 // If it doesn't and was preferred, the next node takes its place. Without that, a node that accepts connections but
 // never answers would use up the time of every call with a short deadline.

@@ -22,12 +22,19 @@ type SeenIndex struct {
 
 // NewSeenIndex indexes the credentials in s that still work, and all machine users.
 func NewSeenIndex(s State) *SeenIndex {
+	index := NewSeenHookIndex(s)
+	index.addUsers()
+	index.addLogins()
+	return index
+}
+
+// NewSeenHookIndex indexes only the hooks in s, which doesn't take reading all users. Its SeenBy lists the hooks whose
+// secret a user has seen themselves.
+func NewSeenHookIndex(s State) *SeenIndex {
 	index := &SeenIndex{
 		state: s, machines: map[string][]UserRevision{}, unmarked: map[string][]bus.User{}, tokens: map[string][]bus.LoginTokenInfo{},
 		workloads: map[string][]bus.WorkloadInfo{}, issuers: map[string][]bus.IssuerName{}, hooks: map[string][]bus.HookInfo{},
 	}
-	index.addUsers()
-	index.addLogins()
 	index.addHooks()
 	return index
 }

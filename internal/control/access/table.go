@@ -6,6 +6,7 @@ import (
 	"errors"
 	"iter"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/tidwall/btree"
@@ -37,6 +38,7 @@ type Table struct {
 	tokens            index[*entry]      // users by the ID of each of their login tokens
 	audiences         index[*entry]      // users by the audience of each of their workload logins, and key
 	sharedFields      *sharedFieldsCache // a pointer, so that a Table stays comparable
+	copying           *sync.Mutex        // held while the indexes are copied, which writes to the originals too
 	newestUserSeq     uint64             // sequence of the newest record of a user
 	newest            *entry             // the most recently written record
 	revisionSum       uint64             // sum of the revisions of all keys; it never decreases
@@ -100,14 +102,17 @@ func NewTable(keep Keep) *Table {
 		hooks: newIndex[*entry](), secrets: newIndex[bus.UserKey](), temporaryByExpiry: newIndex[*entry](), unreadable: newIndex[*entry](),
 		temporaryByKey: newIndex[*entry](), owners: newIndex[*entry](), invited: newIndex[*entry](),
 		permanentCount: newIndex[int](), accounts: newIndex[*entry](),
-		rotations: newIndex[*entry](), sharedFields: &sharedFieldsCache{}, enrolled: newIndex[*entry](), inviteUses: newIndex[int](),
+		rotations: newIndex[*entry](), sharedFields: &sharedFieldsCache{}, copying: &sync.Mutex{}, enrolled: newIndex[*entry](), inviteUses: newIndex[int](),
 		withLogins: newIndex[*entry](), tokens: newIndex[*entry](), audiences: newIndex[*entry](),
 	}
 }
 
-// Clone returns a copy of t that can be modified without affecting readers of t. Only one goroutine may clone and modify
-// tables.
+// Clone returns a copy of t that can be modified without affecting readers of t. Only one goroutine may modify a table
+// and its clones.
 func (t *Table) Clone() *Table {
+	t.copying.Lock()
+	defer t.copying.Unlock()
+
 	c := *t
 	c.records = t.records.Copy()
 	c.memberships = t.memberships.Copy()

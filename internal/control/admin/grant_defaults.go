@@ -10,13 +10,6 @@ import (
 // This file completes requests for access to an application account: see bus.AccountRights.WithDefaults. The Store
 // takes permissions as they are.
 
-// withGrantDefaults returns request with the defaults for user. An unknown user counts as a new one.
-func (l *Live) withGrantDefaults(account bus.AppAccount, user string, request bus.GrantChange) bus.GrantChange {
-	state := l.View.State()
-	u, _, _ := state.Find(user)
-	return request.WithDefaults(account, access.GrantInfos(u, state.Now, true /* includeEnded */)...)
-}
-
 // withGroupDefaults returns settings with the defaults for each single sign-on group.
 func (l *Live) withGroupDefaults(settings bus.SSOSettings) bus.SSOSettings {
 	stored, _ := access.SSO(l.View.State())

@@ -15,7 +15,7 @@ import (
 // GrantAccount lets a user connect to an application account, or changes their grant. It rejects an account that the
 // servers do not have.
 func (l *Live) GrantAccount(ctx context.Context, account bus.AppAccount, user string, request bus.GrantChange) (bus.Change, error) {
-	request = l.withGrantDefaults(account, user, request)
+	request = change.WithGrantDefaults(l.View.State(), account, user, request)
 
 	// Describe the request for the audit log.
 	words := []string{fmt.Sprintf("account %.32s", account)} // AuditEntry.IsAboutAccount parses this text

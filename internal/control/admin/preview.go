@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"slices"
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/change"
@@ -19,7 +20,7 @@ func (l *Live) PreviewGrant(ctx context.Context, account bus.AppAccount, user st
 	if err := l.checkAccountDeclared(ctx, account, u.Key); err != nil && !request.FollowGroups {
 		return bus.AccessPreview{}, err
 	}
-	return l.Store.PreviewGrant(account, u.Key, l.withGrantDefaults(account, user, request))
+	return l.Store.PreviewGrant(account, u.Key, change.WithGrantDefaults(l.View.State(), account, user, request))
 }
 
 // PreviewMember returns a user's access to a room before and after grant, or the error with which AdmitMember would
@@ -34,4 +35,16 @@ func (l *Live) PreviewMember(_ context.Context, id bus.RoomID, user string, gran
 		return bus.AccessPreview{}, err
 	}
 	return l.Store.PreviewMember(id, u.Key, grant)
+}
+
+// PreviewPlan returns what a list of changes would do to the users that plan names. It changes nothing, and adds no
+// entry to the audit log.
+func (l *Live) PreviewPlan(ctx context.Context, plan bus.PlanRequest) (bus.PlanPreview, error) {
+	plan.Changes = slices.Clone(plan.Changes)
+	for i, c := range plan.Changes {
+		if c.SSO != nil {
+			plan.Changes[i].SSO = new(l.withGroupDefaults(*c.SSO))
+		}
+	}
+	return l.Store.PreviewPlan(ctx, plan)
 }

@@ -105,10 +105,7 @@ func membershipPeriods(m bus.Membership) []bus.AccessPeriod {
 	for m.Status == bus.Present || m.Status == bus.Invited {
 		period := bus.AccessPeriod{
 			From: from, ExpiresAt: m.ExpiresAt, ByGroup: transition.IsByGroup(m) && m.ExpiresAt == nil,
-			Role: m.Role, Topics: m.Topics, Through: m.Through, Invited: m.Status == bus.Invited,
-		}
-		if m.Topics != nil && !m.Role.MayPublish() { // a former writer keeps patterns for publishing, but can't use them
-			period.Topics = &bus.TopicPermissions{Subscribe: m.Topics.Subscribe}
+			Role: m.Role, Topics: usableTopics(m), Through: m.Through, Invited: m.Status == bus.Invited,
 		}
 		periods = append(periods, period)
 
@@ -119,4 +116,13 @@ func membershipPeriods(m bus.Membership) []bus.AccessPeriod {
 		m = m.At(*m.ExpiresAt)
 	}
 	return periods
+}
+
+// usableTopics returns the topic limits of m. A former writer keeps patterns for publishing but can't use them, so those
+// are left out.
+func usableTopics(m bus.Membership) *bus.TopicPermissions {
+	if m.Topics == nil || m.Role.MayPublish() {
+		return m.Topics
+	}
+	return &bus.TopicPermissions{Subscribe: m.Topics.Subscribe}
 }

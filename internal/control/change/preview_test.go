@@ -3,10 +3,12 @@ package change_test
 import (
 	"fmt"
 	"reflect"
+	"strings"
 	"testing"
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // A preview changes nothing, fails as the real request does, and shows the access that the request then gives.
@@ -76,5 +78,42 @@ func TestPreviewMember(t *testing.T) {
 	s.must(store.AdmitMember(t.Context(), "ops", s.machine, promotion))
 	if got, err := store.PreviewMember("ops", s.machine, bus.MemberGrant{Role: bus.Writer}); !isUnnamedAccess(err) {
 		t.Errorf("a permanent role: got %+v, %v", got, err)
+	}
+}
+
+// A plan's preview writes nothing. Each change sees the earlier ones, and is judged by the rules of the real change.
+func TestPreviewPlanRunsOnACopy(t *testing.T) {
+	s := newWorkloadSite(t)
+	store, ann := s.cluster.Store, bus.RandomPublicKey()
+	recordsBefore := len(s.cluster.Records(stream.Users)) + len(s.cluster.Records(stream.Handles))
+	machineBefore, _, _ := store.State().User(s.machine)
+
+	preview, err := store.PreviewPlan(t.Context(), bus.PlanRequest{Users: []bus.UserKey{ann, s.machine}, Changes: []bus.PlannedChange{
+		{Action: bus.PlanAddUser, User: ann, Handle: "ann", Role: bus.Member},
+		{Action: bus.PlanCreateRoom, User: ann, Room: "lab"},
+		{Action: bus.PlanAdmitMember, User: s.machine, Room: "lab", Member: &bus.MemberGrant{Role: bus.Reader}},
+		{Action: bus.PlanRevokeUser, User: s.machine},
+		{Action: bus.PlanResumeUser, User: s.machine},
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	joins := []bus.MembershipDiff{{Room: "lab", After: bus.MembershipTerms{Role: bus.Reader}}}
+	if got := preview.Changes[2].Effects[0].Rooms; !reflect.DeepEqual(got, joins) {
+		t.Errorf("the new member's rooms change by %+v", got)
+	}
+	if !strings.Contains(preview.Changes[4].Rejected, "revoked") {
+		t.Errorf("resuming a revoked user: %+v", preview.Changes[4])
+	}
+	if len(preview.Users) != 2 || preview.Users[0].LosesAccess || !preview.Users[1].LosesAccess {
+		t.Errorf("the outcomes are %+v", preview.Users)
+	}
+
+	machine, _, _ := store.State().User(s.machine)
+	_, _, hasAnn := store.State().User(ann)
+	records := len(s.cluster.Records(stream.Users)) + len(s.cluster.Records(stream.Handles))
+	if hasAnn || records != recordsBefore || !reflect.DeepEqual(machine, machineBefore) {
+		t.Error("the preview has changed the cluster")
 	}
 }

@@ -33,12 +33,7 @@ func (s *Store) CreateRoom(ctx context.Context, id bus.RoomID, owner bus.UserKey
 			if !hasSameSettings || existing.Creator != owner || len(state.Members(id)) > 0 || existing.Status != bus.RoomActive {
 				return Result{}, roomExistsError(existing)
 			}
-		} else if _, err := a.writeNewRoom(ctx, bus.Room{
-			V: bus.RoomVersion, ID: id, Status: bus.RoomActive, Durable: opts.Durable, Encrypted: opts.Encrypted,
-			Description: opts.Description, Creator: owner, CreatedAt: a.timestamp(), Retention: opts.Retention,
-			Begun:          opts.Begun, // the room's stream was created before this record
-			RestrictQueues: !opts.OpenQueues,
-		}); err != nil {
+		} else if _, err := a.writeNewRoom(ctx, a.newRoom(id, owner, opts)); err != nil {
 			return Result{}, err
 		}
 
@@ -52,6 +47,16 @@ func (s *Store) CreateRoom(ctx context.Context, id bus.RoomID, owner bus.UserKey
 		res.What = fmt.Sprintf("created room %s, owned by %s", id, state.NameOf(owner))
 		return res, err
 	})
+}
+
+// newRoom returns the first record of a room.
+func (a *Attempt) newRoom(id bus.RoomID, owner bus.UserKey, opts bus.RoomOptions) bus.Room {
+	return bus.Room{
+		V: bus.RoomVersion, ID: id, Status: bus.RoomActive, Durable: opts.Durable, Encrypted: opts.Encrypted,
+		Description: opts.Description, Creator: owner, CreatedAt: a.timestamp(), Retention: opts.Retention,
+		Begun:          opts.Begun, // the room's stream was created before this record
+		RestrictQueues: !opts.OpenQueues,
+	}
 }
 
 // writeNewRoom writes the record of a new room. Its id must never have been used.

@@ -11,11 +11,16 @@ import (
 
 // InvitesSeenBy returns the invites that are valid in state, and that depend on the permissions of user k, or whose
 // token k may know. If the single-use invites cannot be read, it returns the reusable invites and an error.
-func (s *Store) InvitesSeenBy(ctx context.Context, state access.State, k bus.UserKey) (seen []bus.InviteInfo, err error) {
+func (s *Store) InvitesSeenBy(ctx context.Context, state access.State, k bus.UserKey) ([]bus.InviteInfo, error) {
+	return invitesSeenBy(state, k, func() ([]bus.InviteInfo, error) { return s.core.listInvites(ctx) })
+}
+
+// invitesSeenBy implements Store.InvitesSeenBy. It doesn't modify the single-use invites that listInvites returns.
+func invitesSeenBy(state access.State, k bus.UserKey, listInvites func() ([]bus.InviteInfo, error)) (seen []bus.InviteInfo, err error) {
 	// Single-use invites are valid only while their creator is an active admin, so don't read them otherwise.
 	if u, _, _ := state.User(k); cannotInviteReason(u, state.Now) == "" {
-		seen, err = s.core.listInvites(ctx)
-		seen = withValidity(state, slices.DeleteFunc(seen, func(i bus.InviteInfo) bool { return i.CreatedBy != k.NKey() }))
+		seen, err = listInvites()
+		seen = withValidity(state, slices.DeleteFunc(slices.Clone(seen), func(i bus.InviteInfo) bool { return i.CreatedBy != k.NKey() }))
 	}
 
 	return usableInvites(append(seen, reusableInvitesSeenBy(state, k)...), state.Now), err

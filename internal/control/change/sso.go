@@ -267,6 +267,21 @@ func (w ssoWriter) reconcileRoom(ctx context.Context, k bus.UserKey, pending *bu
 // SetSSO changes the single sign-on settings, and returns once they are applied to every user with an SSO identity.
 // After an interruption, the same call resumes.
 func SetSSO(ctx context.Context, s *Store, requested bus.SSOSettings) (Result, error) {
+	res, err := writeSSO(ctx, s, requested)
+	if err != nil {
+		return res, err
+	}
+
+	// Apply the settings to all users. Catch up first, because a sign-in under the old settings may have just been
+	// written.
+	if err := s.core.barrier(ctx); err != nil {
+		return res, wrapPartialSSOError(err)
+	}
+	return res, wrapPartialSSOError(newSSOWriter(s).reconcileUsers(ctx))
+}
+
+// writeSSO checks and stores new single sign-on settings, without applying them to any user.
+func writeSSO(ctx context.Context, s *Store, requested bus.SSOSettings) (Result, error) {
 	if err := requested.Validate(); err != nil {
 		return Result{}, err
 	}
@@ -274,7 +289,7 @@ func SetSSO(ctx context.Context, s *Store, requested bus.SSOSettings) (Result, e
 		requested.Groups = []bus.SSOGroup{}
 	}
 
-	res, err := s.withRetry(ctx, access.SSOKey, func(a *Attempt) (Result, error) {
+	return s.withRetry(ctx, access.SSOKey, func(a *Attempt) (Result, error) {
 		state, cond := a.beginUserWrite(ctx)
 		if len(state.Users()) == 0 { // Bootstrap requires that no record exists yet
 			return Result{}, bus.E(bus.Conflict, "this cluster has no admin yet").
@@ -337,16 +352,6 @@ func SetSSO(ctx context.Context, s *Store, requested bus.SSOSettings) (Result, e
 		}
 		return res, retryOnConflict(err)
 	})
-	if err != nil {
-		return res, err
-	}
-
-	// Apply the settings to all users. Catch up first, because a sign-in under the old settings may have just been
-	// written.
-	if err := s.core.barrier(ctx); err != nil {
-		return res, wrapPartialSSOError(err)
-	}
-	return res, wrapPartialSSOError(newSSOWriter(s).reconcileUsers(ctx))
 }
 
 // withOmittedSettings returns the new single sign-on settings, completed from the stored ones. A client may not know
@@ -419,7 +424,7 @@ func (w ssoWriter) reconcileUsers(ctx context.Context) error {
 	}
 
 	for _, u := range w.store.core.State().Users() {
-		if u.Kind().UsesSSO() && u.RotatedTo == nil { // skip keys that have been replaced
+		if followsSSOSettings(u.User) {
 			users <- u.User
 		}
 	}
@@ -427,6 +432,9 @@ func (w ssoWriter) reconcileUsers(ctx context.Context) error {
 	wg.Wait()
 	return firstErr
 }
+
+// followsSSOSettings reports whether u has an SSO identity, and isn't a key that has been replaced.
+func followsSSOSettings(u bus.User) bool { return u.Kind().UsesSSO() && u.RotatedTo == nil }
 
 // reconcileUser applies the current single sign-on settings to one user. It removes the rooms that their groups no
 // longer grant, updates their expiry and application account grants, and then adds new rooms.

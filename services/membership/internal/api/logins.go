@@ -203,6 +203,7 @@ func loginOperations() []operation {
 			Body: map[string]any{"rights": rights, "expires_at": nil},
 		}, http.StatusOK, audit.AccountGrant, (*api).grantAccount),
 		grantPreviewOperation(),
+		planPreviewOperation(),
 		writeOperation(route.Spec{
 			ID: "revokeAccount", Method: http.MethodDelete, Path: "/v1/users/{user}/grants/{account}", Tag: "users",
 			Summary: "Revoke a user's access to an application account",

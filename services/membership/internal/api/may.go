@@ -21,6 +21,7 @@ const (
 	workloadTest      action = "workload.test"
 	machineCheck      action = "machine.check"
 	grantPreview      action = "account.preview"
+	planPreview       action = "access.preview"
 	memberPreview     action = "member.preview"
 	connectionList    action = "connection.list"
 	inviteList        action = "invite.list"
@@ -133,7 +134,7 @@ func checkPermission(who principal, act action, t target) error {
 		return nil // these concern the caller, or show only what the caller may see
 	case userList, audit.UserAdd, audit.UserSet, audit.UserRevoke, audit.UserSuspend, audit.UserResume, audit.UserKeepSecrets,
 		connectionList, audit.ConnectionKick, audit.InviteCreate, inviteList, audit.InviteWithdraw, audit.InviteTakeOver,
-		audit.InviteRenew, audit.AccountGrant, grantPreview, audit.AccountRevoke,
+		audit.InviteRenew, audit.AccountGrant, grantPreview, planPreview, audit.AccountRevoke,
 		issuerList, audit.IssuerSet, audit.IssuerRemove, audit.WorkloadSet, audit.WorkloadRevoke, workloadTest, machineCheck,
 		roomListAll, auditList, auditVerify, clusterShow, ssoShow, ssoTest, audit.SSOSet:
 		return forbidUnless(who.role == bus.Admin, "only an admin may do this")
@@ -213,7 +214,7 @@ func checkPermission(who principal, act action, t target) error {
 func isAllowedForAuditors(act action) bool {
 	switch act {
 	case userList, userAccess, loginList, connectionList, inviteList, ssoShow, clusterShow, auditList, auditVerify,
-		roomListAll, roomShow, memberList, hookList, forwardList, roomAudit, queueSettings, issuerList:
+		roomListAll, roomShow, memberList, hookList, forwardList, roomAudit, queueSettings, issuerList, planPreview:
 		return true
 	}
 	return false

@@ -41,6 +41,7 @@ var mayTable = map[action]string{
 	audit.IssuerRemove:   "y     f     f      f      f      f        f",
 	audit.WorkloadSet:    "y     f     f      f      f      f        f",
 	audit.WorkloadRevoke: "y     f     f      f      f      f        f",
+	planPreview:          "y     f     f      f      f      f        f",
 	grantPreview:         "y     f     f      f      f      f        f",
 	machineCheck:         "y     f     f      f      f      f        f",
 	workloadTest:         "y     f     f      f      f      f        f",
@@ -171,7 +172,7 @@ func TestMay(t *testing.T) {
 func TestMayAuditor(t *testing.T) {
 	reads := []action{
 		userList, userAccess, loginList, connectionList, inviteList, roomListAll, roomShow, memberList, hookList, forwardList,
-		roomAudit, auditList, auditVerify, clusterShow, ssoShow, queueSettings, issuerList,
+		roomAudit, auditList, auditVerify, clusterShow, ssoShow, queueSettings, issuerList, planPreview,
 	}
 	me, other := bus.UserKey{1}, bus.UserKey{2}
 	for act := range mayTable {

@@ -142,14 +142,18 @@ const (
 )
 
 // readLargeBody reads a large request body into x.body and verifies it against the signed digest. Before reading
-// anything, it checks that the caller may perform act in the room named in the path. The replay check (recording the
+// anything, it checks that the caller may perform act, in the room if the path names one. The replay check (recording the
 // request's nonce) has already been done.
 func (a *api) readLargeBody(x *exchange, act action) error {
-	room, err := bus.ParseRoomID(chi.URLParam(x.r, "room"))
-	if err == nil {
-		err = a.authorize(x.caller, act, x.caller.roomTarget(room, bus.UserKey{}))
+	var pathTarget target
+	if name := chi.URLParam(x.r, "room"); name != "" {
+		room, err := bus.ParseRoomID(name)
+		if err != nil {
+			return err
+		}
+		pathTarget = x.caller.roomTarget(room, bus.UserKey{})
 	}
-	if err != nil {
+	if err := a.authorize(x.caller, act, pathTarget); err != nil {
 		return err
 	}
 

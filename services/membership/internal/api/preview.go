@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"net/http"
+	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/services/membership/internal/api/route"
@@ -53,4 +54,47 @@ func memberPreviewOperation() operation {
 		},
 		Errors: previewErrors(), LeaseOnly: true,
 	}, memberPreview, (*api).previewMember)
+}
+
+const (
+	// maxPlanBodySize limits the body of a plan's preview. A client splits a larger plan by user.
+	maxPlanBodySize = 4 << 20
+	// maxConcurrentPlans limits the previews of plans that one node computes at a time, because each keeps a core busy.
+	maxConcurrentPlans = 2
+	// planTimeout limits the time for a preview, including its wait for the others.
+	planTimeout = 30 * time.Second
+)
+
+func planPreviewOperation() operation {
+	slots := make(chan struct{}, maxConcurrentPlans)
+	preview := queryOperation(route.Spec{
+		ID: "previewPlan", Method: http.MethodPost, Path: "/v1/access/preview", Tag: "users",
+		Summary: "Preview a list of changes to users, rooms and permissions",
+		Detail: "Requires the admin or auditor role. The node makes the changes on a copy of its records, and returns what " +
+			"each one does to the users that you name. Nothing is changed. The preview doesn't check whether application " +
+			"accounts exist, whether there is enough storage, or whether a username is reserved. The body can be up to 4 MiB. " +
+			"Split a larger list by user, and repeat the changes that those users depend on, such as new rooms.",
+		Body: bus.PlanRequest{
+			Users:   []bus.UserKey{exampleAlice},
+			Changes: []bus.PlannedChange{{Action: bus.PlanRemoveMember, User: exampleAlice, Room: "ops"}},
+		},
+		Response: bus.PlanPreview{
+			Changes: []bus.ChangePreview{{Effects: []bus.UserEffect{{
+				User: exampleUser, RoleBefore: exampleUser.Role, Consequences: bus.Consequences{Narrows: true},
+				Rooms: []bus.MembershipDiff{{Room: "ops", Before: bus.MembershipTerms{Role: bus.Writer}}},
+			}}}},
+			Users: []bus.UserOutcome{{User: exampleUser}},
+		},
+		Errors: []int{http.StatusForbidden}, Timeout: planTimeout,
+	}, planPreview, func(_ *api, ctx context.Context, c *caller, in *bus.PlanRequest) (bus.PlanPreview, error) {
+		select {
+		case slots <- struct{}{}:
+			defer func() { <-slots }()
+		case <-ctx.Done():
+			return bus.PlanPreview{}, bus.E(bus.Unavailable, "this node is busy with other previews")
+		}
+		return c.admin.PreviewPlan(ctx, *in)
+	})
+	preview.MaxBodySize = maxPlanBodySize
+	return preview
 }

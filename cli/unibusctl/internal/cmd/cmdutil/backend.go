@@ -34,6 +34,8 @@ type Backend interface {
 	PreviewGrant(ctx context.Context, account bus.AppAccount, user string, c bus.GrantChange) (bus.AccessPreview, error)
 	// PreviewMember returns a user's access before and after AdmitMember, without changing anything.
 	PreviewMember(ctx context.Context, id bus.RoomID, user string, g bus.MemberGrant) (bus.AccessPreview, error)
+	// PreviewPlan returns what a list of changes would do, without changing anything.
+	PreviewPlan(ctx context.Context, plan bus.PlanRequest) (bus.PlanPreview, error)
 	// FormerNames returns the previous usernames of renamed users, for --dry-run.
 	FormerNames(ctx context.Context) ([]bus.FormerName, error)
 	Close()

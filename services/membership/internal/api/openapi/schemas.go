@@ -84,8 +84,14 @@ var schemaDescriptions = map[string]string{
 	"ConnectionList": "A page of open NATS connections, sorted by server and connection ID.",
 	"Consent": "A user's setting for accepting room invitations automatically. An invitation is accepted without " +
 		"asking if it comes from one of the listed users, or is for one of the listed rooms.",
-	"Consequences": "The side effects of a change on one user's permissions and credentials.",
-	"ConsumerInfo": "A JetStream consumer that reads a room's stored messages.",
+	"PlanPreview":     "What a list of changes would do.",
+	"ChangePreview":   "What one change of a list would do.",
+	"UserEffect":      "What one change would do to one user.",
+	"UserOutcome":     "What a whole list of changes would do to one user.",
+	"MembershipDiff":  "The change of a user's membership in one room.",
+	"MembershipTerms": "The access that a membership gives.",
+	"Consequences":    "The side effects of a change on one user's permissions and credentials.",
+	"ConsumerInfo":    "A JetStream consumer that reads a room's stored messages.",
 	"ConsumerUsage": "How many consumers the rooms have, compared with the responding node's limits. Each work queue " +
 		"counts as a consumer.",
 	"ConsumersResponse": "A list of a room's consumers.",
