@@ -1,6 +1,7 @@
 package main
 
 import (
+	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -21,6 +22,21 @@ func writeTestFile(t *testing.T, name, text string) string {
 		t.Fatal(err)
 	}
 	return file
+}
+
+// newApplyRunner is like newAPIRunner, for an API whose preview of a plan finds that no step has an effect.
+func newApplyRunner(t *testing.T, api http.HandlerFunc) func(args ...string) (code int, stdout, stderr string) {
+	t.Helper()
+	return newAPIRunner(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/v1/access/preview" {
+			api(w, r)
+			return
+		}
+		var plan struct{ Changes []json.RawMessage }
+		_ = json.NewDecoder(r.Body).Decode(&plan)
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(bus.PlanPreview{Changes: make([]bus.ChangePreview, len(plan.Changes))})
+	})
 }
 
 // The token of a reusable invite is in the output only with --secrets-out -, and is never written to a file that
@@ -83,7 +99,7 @@ func TestApplyComparesOnceMore(t *testing.T) {
 	key := bus.RandomPublicKey()
 	for budget, want := range map[int]int{2: clierr.ExitDone, 3: clierr.ExitFailed} {
 		var changes atomic.Int32
-		run := newAPIRunner(t, func(w http.ResponseWriter, r *http.Request) {
+		run := newApplyRunner(t, func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Type", "application/json")
 			if r.Method != http.MethodGet {
 				changes.Add(1)

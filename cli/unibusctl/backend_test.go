@@ -284,7 +284,7 @@ func TestApplyRetriesUnconfirmedRevoke(t *testing.T) {
 		"answers are lost":     {[]string{lost, lost, lost, `{"verified":false}`}, 4, clierr.ExitUnavailable, "\nTry: unibusctl user revoke dave\n"}, // the client tries three times
 	} {
 		revokes := 0
-		run := newAPIRunner(t, func(w http.ResponseWriter, r *http.Request) {
+		run := newApplyRunner(t, func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Type", "application/json")
 			switch {
 			case r.URL.Path == "/v1/users":

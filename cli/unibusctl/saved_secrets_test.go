@@ -36,7 +36,7 @@ func TestSavedHookSecretIsNotPrinted(t *testing.T) {
 // Without a terminal or --secrets-out, apply changes nothing if a step would print a secret. It can still show the plan.
 func TestApplyPrintsNoSecretIntoALog(t *testing.T) {
 	var changes atomic.Int32
-	run := newAPIRunner(t, func(w http.ResponseWriter, r *http.Request) {
+	run := newApplyRunner(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		if r.Method != http.MethodGet {
 			changes.Add(1)

@@ -24,7 +24,7 @@ var inputs = []Control{
 	},
 	{
 		"prune-limit-accounts", "an access file that is cut off takes the only account from every program",
-		[]Edit{{"cli/unibusctl/internal/access/losses.go", "losesGrant && p.opts.Prune,", "losesGrant && false,"}},
+		[]Edit{{"cli/unibusctl/internal/access/losses.go", "LosesGrantSoon && p.opts.Prune,", "LosesGrantSoon && false,"}},
 		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestLimitOfLossesCountsAccounts"}},
 	},
 	{

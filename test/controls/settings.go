@@ -59,7 +59,7 @@ var settings = []Control{
 	},
 	{
 		"plan-group-role", "a plan calls a former admin a member, although a group makes them an auditor",
-		[]Edit{{"cli/unibusctl/internal/access/plan_users.go", "applyGroupRole(&snapshot.User, *cmp.Or(snapshot.newSSO, &p.SSO))", "_ = cmp.Or(snapshot.newSSO, &p.SSO)"}},
+		[]Edit{{"internal/control/access/user_access.go", "s.UserInfo(UserRevision{u, revision})", "UserInfoOf(UserRevision{u, revision}, s.Now)"}},
 		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestPlanOfAFormerAdminInAGroupOfAuditors"}},
 	},
 }

@@ -364,7 +364,10 @@ var core = []Control{
 	},
 	{
 		"access-loss", "a mistake in an access file suspends half the team, or the last admin",
-		[]Edit{before("cli/unibusctl/internal/access/plan.go", "if p.countAdmins() == 0 && adminsBefore > 0 {", "return")},
+		[]Edit{
+			before("cli/unibusctl/internal/access/plan.go", "if p.countAdmins() == 0 && p.adminsBefore > 0 {", "return"),
+			before("cli/unibusctl/internal/access/losses.go", "userCount := p.peopleBefore", "return"),
+		},
 		[]Test{
 			{Dir: "cli/unibusctl/internal/access", Name: "TestPlan"},
 			{Dir: "test/cli", Name: "TestEverydayCommands/access_as_a_file", WantMessage: "would lose all their access"},
@@ -472,7 +475,7 @@ var core = []Control{
 		"places", "one user's slow requests block all others",
 		[]Edit{
 			{"services/membership/internal/api/throttle/semaphore.go", "case s.perUser[user] >= s.maxPerUser:", "case false:"},
-			{"services/membership/internal/api/operation.go", "err = a.authorize(x.caller, act, x.caller.roomTarget(room, bus.UserKey{}))", "_ = room"},
+			{"services/membership/internal/api/operation.go", "a.authorize(x.caller, act, pathTarget); err != nil {", "error(nil); err != nil && pathTarget.roomExists {"},
 		},
 		[]Test{{Dir: "test/api", Name: "TestThreats/stalled_requests_block_nobody", WantMessage: "answered were"}},
 	},

@@ -58,15 +58,21 @@ func TestApplyWithOlderNodes(t *testing.T) {
 		}
 	}
 
-	// A past date, a promotion and a lower later role need no new request.
+	// Until a node can preview the plan, apply can't make its safety checks, and so changes nothing.
 	file := writeFile("ann: writer until 2020-01-01, bob: writer, cat: writer until TOMORROW then reader, dan: writer")
+	w.Want(1, "apply "+file+" --prune=1 --yes", "upgrade at least one node")
+	wantRoles("ann writer/writer, bob owner/writer, cat writer/writer, dan writer/writer")
+	restartNodes(w.World, new(atomic.Int64), 1)
+	waitForUpgradeReports(w, 1)
+
+	// A past date, a promotion and a lower later role need no other new request.
 	w.Want(0, "apply "+file+" --prune=1 --yes")
 	w.Want(0, "apply "+file+" --prune=1 --check")
 	wantRoles("bob writer/writer, cat writer/reader, dan writer/writer")
 
 	// Ending dan's permanent role does. Bob's removal would come first, and must not happen either.
 	file = writeFile("cat: writer until TOMORROW then reader, dan: writer until TOMORROW")
-	for _, node := range w.Nodes() {
+	for _, node := range w.Nodes()[1:] {
 		var result struct {
 			Applied bool
 			Blocked string

@@ -35,7 +35,7 @@ func planSteps(text string, s State, o Options) (steps []string, err error) {
 	if err != nil {
 		return nil, err
 	}
-	plan, err := MakePlan(f, s, o)
+	plan, err := makeTestPlan(f, s, o)
 	for _, step := range plan.Steps {
 		if !strings.HasPrefix(step.Description, "suspend ") {
 			steps = append(steps, map[bool]string{true: "-", false: "+"}[step.Revokes]+step.Description)

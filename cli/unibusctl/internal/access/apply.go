@@ -32,12 +32,12 @@ type Cluster interface {
 	admin.Admin
 	Me(ctx context.Context) (bus.UserDetail, error)
 	FormerNames(ctx context.Context) ([]bus.FormerName, error)
-	UserAccess(ctx context.Context, user string) (bus.UserAccess, error)
+	PreviewPlan(ctx context.Context, plan bus.PlanRequest) (bus.PlanPreview, error)
 }
 
 // ApplyOptions configures Apply.
 type ApplyOptions struct {
-	Options // Apply sets Options.LostSecrets itself
+	Options // Apply sets Options.LostSecrets and Options.Preview itself
 	Check   bool
 	Direct  bool // the file is applied with --direct, by an operator rather than a user
 	// SkipIssuerCheck accepts a new identity provider without asking it for its configuration.
@@ -222,48 +222,87 @@ func (a *applier) printJSON() error {
 	return a.Print(a.result, nil)
 }
 
-// makePlan reads the parts of the cluster's state that the access file depends on, and plans the steps that make the
-// cluster match the file. It also checks a new identity provider, if the file has one.
+// makePlan reads the cluster's state, and plans the steps that make the cluster match the access file.
 func (a *applier) makePlan(ctx context.Context) (Plan, error) {
-	ctx, cancel := a.WithTimeout(ctx, StateTimeout)
-	defer cancel()
-
-	state, err := ReadState(ctx, a.cluster, a.Now(), a.Direct, append(slices.Clip(a.rooms), a.file.Tests.Rooms()...))
-	if err == nil {
-		err = state.readLimits(ctx, a.cluster, a.file)
-	}
-	if err == nil && a.needsSSO(state) {
-		err = state.ReadSSO(ctx, a.Accounts)
-	}
-	if err == nil && a.file.Version >= fileVersion3 { // only files from this version on describe application accounts and queues
-		state.readDeclaredAccounts(ctx, a.Grants, a.file)
-	}
-	if err == nil { // a file of any version can end grants and tokens
-		err = cmp.Or(state.ReadGrants(ctx, a.Grants), state.readTokens(ctx, a.Grants))
-	}
-	if err == nil && a.Workloads != nil {
-		err = state.ReadWorkloads(ctx, a.Workloads)
-	}
-	if err == nil {
-		// Find the keys known to admins who may lose that role, and the rooms that the file affects without naming
-		// them.
-		state.readSeenKeys(ctx, a.cluster, a.file, a.Options)
-		err = state.readRoomsOutsideFile(ctx, a.cluster, a.file, a.Options)
-	}
-	if err == nil {
-		err = a.checkIssuer(ctx, state.SSO)
-	}
-	if err == nil && a.ReadStreams != nil {
-		state.readTestedStreams(ctx, a.ReadStreams, a.file.Tests)
-	}
-	if err == nil && a.file.Version >= fileVersion3 { // last, because a broken stream may use up the time
-		err = state.ReadQueues(ctx, a.Queues)
-		state.readConsumerUsage(ctx, a.Queues, a.file)
-	}
+	state, err := a.readState(ctx)
 	if err != nil {
 		return Plan{}, err
 	}
-	return MakePlan(a.file, state, a.Options)
+
+	options := a.Options
+	options.Preview = func(request bus.PlanRequest) (bus.PlanPreview, error) { return a.preview(ctx, request) }
+	return MakePlan(a.file, state, options)
+}
+
+// preview asks the cluster what some steps of a plan would do. Without the answer, apply can't make its safety checks.
+func (a *applier) preview(ctx context.Context, request bus.PlanRequest) (bus.PlanPreview, error) {
+	ctx, cancel := a.WithTimeout(ctx, StateTimeout)
+	defer cancel()
+
+	preview, err := a.cluster.PreviewPlan(ctx, request)
+	if reason, _ := bus.ReasonOf(err); reason == bus.ReasonNoRoute {
+		return preview, bus.E(bus.Conflict, "apply can't check what the file would change, because the nodes run an older release").
+			WithHint("upgrade at least one node, or use the unibusctl of the nodes' release")
+	}
+	return preview, err
+}
+
+// readState reads the parts of the cluster's state that the access file depends on. It also checks a new identity
+// provider, if the file has one.
+func (a *applier) readState(ctx context.Context) (State, error) {
+	ctx, cancel := a.WithTimeout(ctx, StateTimeout)
+	defer cancel()
+	hasAccountsAndQueues := a.file.Version >= fileVersion3 // earlier files can't describe them
+
+	state, err := ReadState(ctx, a.cluster, a.Now(), a.Direct, append(slices.Clip(a.rooms), a.file.Tests.Rooms()...))
+	if err != nil {
+		return state, err
+	}
+	if err := state.readLimits(ctx, a.cluster, a.file); err != nil {
+		return state, err
+	}
+	if a.needsSSO(state) {
+		if err := state.ReadSSO(ctx, a.Accounts); err != nil {
+			return state, err
+		}
+	}
+	if hasAccountsAndQueues {
+		state.readDeclaredAccounts(ctx, a.Grants, a.file)
+	}
+	if err := a.readLogins(ctx, &state); err != nil {
+		return state, err
+	}
+	if err := a.checkIssuer(ctx, state.SSO); err != nil {
+		return state, err
+	}
+	if a.ReadStreams != nil {
+		state.readTestedStreams(ctx, a.ReadStreams, a.file.Tests)
+	}
+	if !hasAccountsAndQueues {
+		return state, nil
+	}
+
+	// The queues come last, because a broken stream may use up the time.
+	err = state.ReadQueues(ctx, a.Queues)
+	state.readConsumerUsage(ctx, a.Queues, a.file)
+	return state, err
+}
+
+// readLogins reads the grants, login tokens and workload logins into state. A file of any version can end them.
+func (a *applier) readLogins(ctx context.Context, state *State) error {
+	if err := state.ReadGrants(ctx, a.Grants); err != nil {
+		return err
+	}
+	if err := state.readEndedGrants(ctx, a.Grants, a.file); err != nil {
+		return err
+	}
+	if err := state.readTokens(ctx, a.Grants); err != nil {
+		return err
+	}
+	if a.Workloads == nil {
+		return nil
+	}
+	return state.ReadWorkloads(ctx, a.Workloads)
 }
 
 // needsSSO reports whether the plan can depend on the settings of single sign-on.

@@ -11,9 +11,12 @@ import (
 )
 
 // shop is a cluster with the admin root and the room ops, to which tests add what they need.
-type shop struct{ State }
+type shop struct{ testCluster }
 
 const (
+	// tokenIDPadding makes a valid token ID of two digits. screen leaves it out.
+	tokenIDPadding = "00000000000000"
+
 	shopIssuer = "https://id.example.org"
 	shopSSO    = "sso: {issuer: '" + shopIssuer + "', client: c, "
 )
@@ -30,7 +33,7 @@ func publishing(patterns ...string) bus.AccountRights {
 func inDays(n int) *time.Time { return new(testNow.Add(time.Duration(n) * 24 * time.Hour)) }
 
 func newShop() *shop {
-	s := &shop{State{Now: testNow, Caller: "root"}}
+	s := &shop{testCluster{Now: testNow, Caller: "root"}}
 	s.Rooms = []bus.RoomDetail{{Room: "ops", Status: bus.RoomActive, RestrictQueues: true}}
 	s.user("root").Role = bus.Admin
 	s.member("ops", "root", bus.Owner)
@@ -64,6 +67,12 @@ func (s *shop) member(id bus.RoomID, h bus.Handle, role bus.RoomRole) *bus.Membe
 	return &r.Members[len(r.Members)-1]
 }
 
+// joinUnreadRoom makes h a reader of a new room, whose members apply doesn't read.
+func (s *shop) joinUnreadRoom(id bus.RoomID, h bus.Handle, topics *bus.TopicPermissions) {
+	member := bus.MemberInfo{SignPub: s.user(h).SignPub, Role: bus.Reader, Status: bus.Present, Topics: topics}
+	s.unreadRooms = append(s.unreadRooms, bus.RoomDetail{Room: id, Status: bus.RoomActive, Members: []bus.MemberInfo{member}})
+}
+
 func (s *shop) grant(h bus.Handle, rights bus.AccountRights) *bus.GrantInfo {
 	given := bus.AccountAccess{Account: "shop", AccountRights: rights}
 	s.Grants = append(s.Grants, bus.GrantInfo{AccountAccess: given, Handle: h, NKey: s.user(h).SignPub.NKey(), GrantedBy: "direct"})
@@ -73,7 +82,7 @@ func (s *shop) grant(h bus.Handle, rights bus.AccountRights) *bus.GrantInfo {
 // token gives h a login token for shop, created by the user by.
 func (s *shop) token(id string, h, by bus.Handle) {
 	s.Tokens = append(s.Tokens, bus.LoginTokenInfo{
-		ID: id, Handle: h, NKey: s.user(h).SignPub.NKey(), Account: "shop", CreatedBy: s.user(by).SignPub.NKey(),
+		ID: tokenIDPadding + id, Handle: h, NKey: s.user(h).SignPub.NKey(), Account: "shop", CreatedBy: s.user(by).SignPub.NKey(),
 	})
 }
 
@@ -105,7 +114,8 @@ func (s *shop) plan(text string, o Options) (Plan, error) {
 	if err != nil {
 		return Plan{}, err
 	}
-	return MakePlan(f, s.State, o)
+	o.Preview = s.preview
+	return makeTestPlan(f, s.State, o)
 }
 
 // screen returns what a terminal shows of a plan, and why it is not applied.
@@ -128,7 +138,7 @@ func (s *shop) screen(text string, o Options) string {
 	if p.Refusal != nil {
 		lines = append(lines, "refused: "+strings.TrimPrefix(p.Refusal.Error(), nothingChanged))
 	}
-	return strings.Join(lines, "\n")
+	return strings.ReplaceAll(strings.Join(lines, "\n"), tokenIDPadding, "")
 }
 
 type screenCase struct {
@@ -172,8 +182,9 @@ func TestPlanNamesWhatEnds(t *testing.T) {
 	leaver := func(s *shop) {
 		s.user("ann").Role = bus.Admin
 		s.member("ops", "ann", bus.Owner)
+		s.Tokens = s.Tokens[:1] // with the key of m, ann would know the token that m has created too
 		s.token("03", "m", "ann")
-		s.SeenKeys = map[bus.Handle][]bus.UserInfo{"ann": {*s.user("m")}}
+		s.addedBy = map[bus.Handle]bus.Handle{"m": "ann"}
 		ann := s.user("ann").SignPub.NKey()
 		s.Invites = []bus.InviteInfo{{ID: "aa", Status: bus.InviteOpen, ExpiresAt: *inDays(1), CreatedBy: ann}}
 		s.Hooks = []bus.HookInfo{{Room: "ops", Name: "wall", Reads: true, Secrets: []bus.HookSecretInfo{{SeenBy: ann}}}}
@@ -393,7 +404,7 @@ func TestLimitOfLossesCountsAccounts(t *testing.T) {
 		"with rooms": {
 			state: func(s *shop) {
 				s.member("ops", "a", bus.Reader)
-				s.OtherRooms = map[bus.Handle][]bus.RoomID{"b": {"unread"}}
+				s.joinUnreadRoom("unread", "b", nil)
 			},
 			file: cut, o: prune, want: "- revoke account shop of a\n- revoke account shop of b",
 		},
@@ -540,7 +551,7 @@ func TestPlanChecksDefaultAccounts(t *testing.T) {
 		"of a newcomer": {file: "users: {zoe: {default_account: SHOP}}", want: "...default_account of zoe: "},
 		"misspelt":      {file: file("shpo"), want: "...did you mean shop?"},
 		"in a room that the file lacks": {
-			file: file("shop"), state: func(s *shop) { s.OtherRooms = map[bus.Handle][]bus.RoomID{"m": {"db"}} }, want: "...m is in room db",
+			file: file("shop"), state: func(s *shop) { s.joinUnreadRoom("db", "m", nil) }, want: "...m is in room db",
 		},
 	})
 }

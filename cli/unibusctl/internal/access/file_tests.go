@@ -267,11 +267,13 @@ func (p *planner) plannedPermissions(account bus.AppAccount, username bus.Handle
 		return want.AccountRights, isListed && !hasExpired
 	}
 
-	// For an existing user, use the access that the planned steps result in.
-	for _, g := range p.currentSnapshot(username).Grants {
-		if g.Account == account {
-			return g.AccountRights, true
+	key := grantKey{account, username}
+	if planned, isChanged := p.changedGrants[key]; isChanged {
+		if planned == nil {
+			return bus.AccountRights{}, false
 		}
+		return planned.AccountRights, true
 	}
-	return bus.AccountRights{}, false
+	current, hasGrant := p.currentGrants[key]
+	return current.AccountRights, hasGrant
 }

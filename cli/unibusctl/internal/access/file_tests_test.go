@@ -121,7 +121,7 @@ tests: {bob: cannot publish legal.# in shop}
 		t.Fatal(err)
 	}
 
-	plan, err := MakePlan(f, s, Options{MaxLosingAccess: 100})
+	plan, err := makeTestPlan(f, s, Options{MaxLosingAccess: 100})
 	for _, want := range []string{`"hr.#" matches only`, "only in the queue group secrets.>", `"legal.#" matches only`} {
 		if err != nil || !strings.Contains(strings.Join(plan.Notes, "\n"), want) {
 			t.Errorf("no warning %q in %q, %v", want, plan.Notes, err)
@@ -180,7 +180,7 @@ func TestPlanWarnsOfLeaks(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		plan, err := MakePlan(f, s, Options{})
+		plan, err := makeTestPlan(f, s, Options{})
 		if got := strings.Count(strings.Join(plan.Notes, "\n"), "orders.> receive orders.*.>"); err != nil || got != want || plan.ManualFixes > 0 {
 			t.Errorf("%s: %q, %v; want %d warnings", allow, plan.Notes, err, want)
 		}

@@ -56,7 +56,7 @@ func planReport(text string, s State, o Options) string {
 	if err != nil {
 		return err.Error()
 	}
-	p, err := MakePlan(f, s, o)
+	p, err := makeTestPlan(f, s, o)
 	if err != nil {
 		return err.Error()
 	}
@@ -222,7 +222,7 @@ func TestPlanReusableInvites(t *testing.T) {
 // A plan marks exactly the steps that widen access, names what it leaves alone, and says how to record what was done by hand.
 func TestPlanTellsTheTruth(t *testing.T) {
 	soon := func(s *State) { s.Users[1].ExpiresAt = new(testNow.Add(100 * time.Hour)) }
-	limited := func(s *State) { s.Rooms[0].Members[1].Topics = &bus.TopicPermissions{Subscribe: []string{"a.*"}} }
+	limited := func(s *State) { s.Rooms[0].Members[1].Topics = &bus.TopicPermissions{Subscribe: []string{"a.>"}} }
 	raised := func(s *State) {
 		m := &s.Rooms[0].Members[1]
 		m.Role, m.Afterwards, m.ExpiresAt = bus.Writer, bus.Reader, new(testNow.Add(28*time.Hour))

@@ -15,7 +15,7 @@ func describePlan(t *testing.T, state State, file string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	plan, err := MakePlan(f, state, Options{})
+	plan, err := makeTestPlan(f, state, Options{})
 	if err != nil {
 		return err.Error()
 	}

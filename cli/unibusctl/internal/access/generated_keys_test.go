@@ -31,7 +31,7 @@ func TestGenerateKey(t *testing.T) {
 		f, err := Parse(strings.NewReader("version: 3\nusers:\n  " + entry))
 		var plan Plan
 		if err == nil {
-			plan, err = MakePlan(f, s, Options{})
+			plan, err = makeTestPlan(f, s, Options{})
 		}
 		got := ""
 		for _, step := range plan.Steps {

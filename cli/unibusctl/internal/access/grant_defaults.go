@@ -77,7 +77,7 @@ func (s State) heldRightsByUser() map[grantKey][]bus.AccountRights {
 		}
 	}
 
-	for _, g := range slices.Concat(slices.Concat(slices.Collect(maps.Values(s.unplanned.endedGrants))...), s.Grants) {
+	for _, g := range slices.Concat(s.endedGrants, s.Grants) {
 		held[grantKey{g.Account, g.Handle}] = g.HeldRights()
 	}
 	return held

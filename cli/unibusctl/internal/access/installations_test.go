@@ -70,7 +70,7 @@ func TestInstallationsStayApart(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		plan, err := MakePlan(f, s, Options{})
+		plan, err := makeTestPlan(f, s, Options{})
 		got := fmt.Sprint(len(plan.Steps), " steps ", plan.Notes, " warnings: ", plan.Warnings)
 		for _, step := range plan.Steps {
 			got += step.Description + "; "

@@ -26,7 +26,7 @@ func (p *planner) stepsPruneWouldAdd() (descriptions []string) {
 	pruneOpts.Prune = true
 
 	// Cancel each step against an equal one in the current plan. A negative count means that only --prune has the step.
-	for _, s := range runPlanner(p.file, p.State, pruneOpts).steps {
+	for _, s := range draftPlan(p.file, p.State, pruneOpts).steps {
 		plannedCount[s.Description]--
 		if s.Revokes && plannedCount[s.Description] < 0 {
 			descriptions = append(descriptions, s.Description)

@@ -20,7 +20,7 @@ func TestFewGrantsRunAtOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	s, _ := stateWithGrants(t)
-	plan, err := MakePlan(f, s, Options{})
+	plan, err := makeTestPlan(f, s, Options{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,6 +8,51 @@ import (
 
 // This file works out the requests that turn one membership into another. It knows nothing about plans.
 
+// activeMembership is a membership that is in effect, as opposed to an invitation or an entry in a file.
+type activeMembership struct {
+	membership
+	isByGroup bool // a single sign-on group gives the membership
+}
+
+func activeMembershipOf(m bus.MemberInfo) activeMembership {
+	s := activeMembership{membershipOf(m), m.ByGroup}
+	s.through = m.Through
+	return s
+}
+
+// permanentRole returns the role that stays once a temporary role has expired. Unlike membership.permanentRole, it also
+// does so if through is set: an entry in a file has either through or afterwards, but an active membership can have
+// both.
+func (m activeMembership) permanentRole() bus.RoomRole {
+	if m.until != nil {
+		return m.afterwards
+	}
+	return m.role
+}
+
+// topicsFor returns topics without the publish patterns if role may not publish.
+func topicsFor(role bus.RoomRole, topics *bus.TopicPermissions) *bus.TopicPermissions {
+	if topics == nil || role.MayPublish() {
+		return topics
+	}
+	return &bus.TopicPermissions{Subscribe: topics.Subscribe}
+}
+
+// withGroupRole returns m, a membership from single sign-on groups, as it is once the groups give role. An empty role
+// means that they no longer give the room.
+func (m activeMembership) withGroupRole(role bus.RoomRole) activeMembership {
+	if m.topics != nil && role == bus.Owner { // an owner cannot be limited
+		role = bus.Writer
+	}
+
+	// A higher temporary role stays until it expires, and the groups' role follows it.
+	if m.until != nil && m.role.Rank() > role.Rank() {
+		m.afterwards = role
+		return m
+	}
+	return activeMembership{membership{role: role, topics: topicsFor(role, m.topics)}, true /* isByGroup */}
+}
+
 // memberChange is the difference between a user's membership in a room and the one that they should have.
 type memberChange struct {
 	current activeMembership // a user who isn't a member has no role, but may have the topics of an earlier membership
@@ -107,7 +152,8 @@ func (m membership) onTopOf(groupRole bus.RoomRole) (_ membership, ok bool) {
 	return m, true
 }
 
-// after returns m as it is once the cluster has carried out request, which must be one from memberChange.requests.
+// after returns the membership that request is meant to turn m into, which decides when its step runs. request must be
+// one from memberChange.requests.
 func (m activeMembership) after(request bus.MemberGrant) activeMembership {
 	next := activeMembership{membership{role: request.Role, until: request.ExpiresAt, topics: m.topics}, m.isByGroup}
 	setsTopics := request.Topics != nil || request.AllTopics

@@ -69,7 +69,7 @@ func planMerged(t *testing.T, texts []string) string {
 	var plan Plan
 	f, err := Merge(parts...)
 	if err == nil {
-		plan, err = MakePlan(f, s.State, Options{})
+		plan, err = makeTestPlan(f, s.State, Options{})
 	}
 	if err != nil {
 		return strings.TrimPrefix(err.Error(), nothingChanged)

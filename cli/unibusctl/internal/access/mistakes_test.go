@@ -26,7 +26,7 @@ func planText(text string, state State) (Plan, error) {
 	if err != nil {
 		return Plan{}, err
 	}
-	return MakePlan(f, state, Options{})
+	return makeTestPlan(f, state, Options{})
 }
 
 // A file with a typing error is refused, and the error names the cause without the terms of Go.

@@ -14,74 +14,63 @@ import (
 
 const askPermanentAdmin = "ask another admin, whose access doesn't expire, to apply the file"
 
-// permissionChecker checks one step against the permissions that the caller has when that step runs.
-type permissionChecker struct {
-	*planner
-	caller bus.UserInfo // zero for an operator, who may do everything
-}
-
-func (p *planner) newPermissionChecker() permissionChecker {
-	if _, isUser := p.existingUsers[p.Caller]; !isUser {
-		return permissionChecker{planner: p}
+// findForbiddenSteps records the steps that the caller may not perform, with the permissions that the earlier steps
+// leave them.
+func (p *planner) findForbiddenSteps() {
+	caller, isUser := p.existingUsers[p.Caller]
+	if !isUser || len(p.steps) == 0 { // an operator may do everything
+		return
 	}
-	return permissionChecker{p, p.currentSnapshot(p.Caller).User}
-}
-
-// check records whether the cluster would forbid the caller to perform step. p.caller is the caller as the earlier
-// steps have left them, and p.existingUsers has the users from before the plan. before and after are the access of the
-// affected user around the step. Both are zero if the step changes no user.
-func (p permissionChecker) check(step *phasedStep, before, after userSnapshot) {
-	var reason string
-	switch {
-	case p.caller.Handle == "": // an operator may do everything
-	case ownRole(p.existingUsers[p.Caller]) != bus.Admin: // ownRole ignores a role from a single sign-on group
+	if ownRole(caller) != bus.Admin { // ownRole ignores a role from a single sign-on group
 		p.blockAsForbidden("only an admin may apply a file", "without --yes, apply shows the changes")
-	case p.caller.Role != bus.Admin || !p.hasAccess(p.caller):
-		reason = "an earlier step ends your own rights as an admin"
-	case p.caller.ExpiresAt != nil:
-		// An admin whose access expires may not grant access that outlasts their own.
-		reason = p.explainExcessDelegation(step, before, after)
+		return
 	}
 
-	if reason != "" && !step.isForbidden {
-		step.isForbidden = true
-		p.forbiddenSteps = append(p.forbiddenSteps, fmt.Sprintf("%s (%s)", step.Description, reason))
+	for i := range p.steps {
+		step := &p.steps[i]
+		if reason := p.explainForbidden(caller, step); reason != "" {
+			step.isForbidden = true
+			p.forbiddenSteps = append(p.forbiddenSteps, fmt.Sprintf("%s (%s)", step.Description, reason))
+		}
+		for _, effect := range step.preview.Effects {
+			if effect.User.SignPub == caller.SignPub {
+				caller = effect.User
+			}
+		}
 	}
 }
 
-// explainExcessDelegation returns the reason why step grants more access than the caller has, or "" if it doesn't.
-// before and after are the access of the affected user around the step.
-func (p permissionChecker) explainExcessDelegation(step *phasedStep, before, after userSnapshot) string {
-	// A delegation describes access that the caller passes on to somebody. Collect those of the step: any that the
-	// planner has recorded for it, and any that results from changing the affected user's record.
-	var delegations []rules.Delegation
-	if step.delegation != nil {
-		delegation := *step.delegation
-		if len(step.users) == 1 && !step.hasUnknownRecipient { // name the recipient, if there is exactly one and it is known
-			delegation.To = recordOf(after.User)
-		}
-		delegations = append(delegations, delegation)
-	}
-	if delegation, gainsAccess := rules.UserDelegation(recordOf(before.User), recordOf(after.User), p.caller.SignPub); gainsAccess {
-		delegations = append(delegations, delegation)
-	}
-	if len(delegations) == 0 {
+// explainForbidden returns why caller may not perform step, or "" if they may.
+func (p *planner) explainForbidden(caller bus.UserInfo, step *phasedStep) string {
+	switch {
+	case caller.Role != bus.Admin || !p.hasAccess(caller):
+		return "an earlier step ends your own rights as an admin"
+	case step.delegation == nil:
+		return step.preview.Forbidden
+	case caller.ExpiresAt == nil: // only an admin whose access expires is limited in what they may grant
 		return ""
 	}
 
-	// Decide with the same function as the cluster, on a table that contains only the caller's record.
-	record, err := json.Marshal(recordOf(p.caller))
-	if err != nil {
+	delegation := *step.delegation
+	if recipient := step.replacesWorkload.user; recipient != "" {
+		delegation.To = recordOf(p.userAfterPlan(recipient))
+	}
+	if err := p.checkDelegation(caller, delegation); err != nil {
 		return err.Error()
 	}
-	table := rules.NewTable(rules.Keep{})
-	table.Put(stream.Record{Key: p.caller.SignPub.Hex(), Revision: 1, Value: record})
-	for _, delegation := range delegations {
-		if err := rules.MayDelegate(table.At(p.Now, stream.NewestLevel), p.caller.SignPub.NKey(), delegation); err != nil {
-			return err.Error()
-		}
-	}
 	return ""
+}
+
+// checkDelegation returns an error if caller may not pass on the access that delegation describes.
+func (p *planner) checkDelegation(caller bus.UserInfo, delegation rules.Delegation) error {
+	// Decide with the same function as the cluster, on a table that contains only the caller's record.
+	record, err := json.Marshal(recordOf(caller))
+	if err != nil {
+		return err
+	}
+	table := rules.NewTable(rules.Keep{})
+	table.Put(stream.Record{Key: caller.SignPub.Hex(), Revision: 1, Value: record})
+	return rules.MayDelegate(table.At(p.Now, stream.NewestLevel), caller.SignPub.NKey(), delegation)
 }
 
 // recordOf returns the part of u's record on which delegation depends.
@@ -91,18 +80,11 @@ func recordOf(u bus.UserInfo) bus.User {
 	}
 }
 
-// recordDelegation records that the last step grants its user access to a room ("" for none) until the given time, or
-// permanently if until is nil. The caller's permission to grant that is checked later.
-func (p *planner) recordDelegation(room bus.RoomID, until *time.Time) {
-	p.lastStep().delegation = &rules.Delegation{Room: room, Until: until}
-}
-
 // requireCallerAccessUntil records the access that the last step gives to recipients who aren't known yet, so that the
 // caller's permission to give it for that long is checked later. No recipient's own expiry can be counted on to end the
 // access.
 func (p *planner) requireCallerAccessUntil(delegation rules.Delegation) {
 	p.lastStep().delegation = &delegation
-	p.lastStep().hasUnknownRecipient = true
 }
 
 // callerExpiry returns the fixed end of the caller's access, or nil. The cluster sets this expiry on the memberships, invites and

@@ -217,7 +217,7 @@ func (p *planner) predictReplacedInvites() {
 	laterState.Users = slices.Clone(p.Users)
 	for n, u := range laterState.Users {
 		if u.SignPub == p.existingUsers[p.Caller].SignPub {
-			laterState.Users[n] = p.currentSnapshot(p.Caller).User
+			laterState.Users[n] = p.userAfterPlan(p.Caller)
 		}
 	}
 
@@ -232,7 +232,9 @@ func (p *planner) predictReplacedInvites() {
 	}
 
 	// Make the second plan. A step that creates an invite has that invite's label in its Secret field.
-	for _, replacement := range runPlanner(p.file, laterState, p.opts).steps {
+	later := draftPlan(p.file, laterState, p.opts)
+	later.findForbiddenSteps()
+	for _, replacement := range later.steps {
 		cause := causeByInviteLabel[replacement.Secret]
 		if cause == nil {
 			continue

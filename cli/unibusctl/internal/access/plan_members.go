@@ -219,23 +219,13 @@ func (p *planner) addMemberStep(
 			return a.AdmitMember(ctx, room.Room, user.SignPub.NKey(), request)
 		})
 	p.setLastStepWidens(widens)
-	p.recordEffectOn(username, "room "+string(room.Room), func(u *userSnapshot) { u.setMembership(room.Room, after) })
+	p.recordChange("room "+string(room.Room), bus.PlannedChange{Action: bus.PlanAdmitMember, User: user.SignPub, Room: room.Room, Member: &request})
 
 	// Run this step before any change to the single sign-on groups, if that could alter the membership or add the user.
 	// Groups never add a user with a default account, who can't join a room until another step has removed that
 	// default.
 	mayBeAddedByGroup := change.current.role == "" && user.DefaultAccount == "" && p.plannedGroupRole(room.Room, username, change.current) != ""
 	p.lastStep().precedesGroupChange = change.current.isByGroup || mayBeAddedByGroup
-
-	// Record how long the added access lasts, because it must not outlast the caller's own. A membership's roles share
-	// one set of topics, so wider topics never expire if the member has a permanent role.
-	switch {
-	case leavesGroup, gainsPermanentRole, widensTopics && after.permanentRole() != "":
-		p.recordDelegation(room.Room, nil /* no end */)
-	case widens,
-		before.through != "" && after.until != nil: // the old role would have ended when the user left another room
-		p.recordDelegation(room.Room, after.until)
-	}
 	return true
 }
 
@@ -246,7 +236,7 @@ func (p *planner) planRemoveMember(roomID bus.RoomID, m bus.MemberInfo) {
 		bus.Command("unibusctl room remove %s %s", roomID, m.Handle), func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 			return a.RemoveMember(ctx, roomID, m.SignPub.NKey())
 		})
-	p.recordEffectOn(m.Handle, "room "+string(roomID), func(u *userSnapshot) { u.setMembership(roomID, activeMembership{}) })
+	p.recordChange("room "+string(roomID), bus.PlannedChange{Action: bus.PlanRemoveMember, User: m.SignPub, Room: roomID})
 
 	p.remarkOnCallShift(m)
 	if p.users[m.Handle].Kind().UsesSSO() {

@@ -129,8 +129,8 @@ func (p *planner) planNewRoom(roomID bus.RoomID, owner bus.Handle, want Room) bu
 	}
 	p.addStep(phaseRooms, conflictKey, fmt.Sprintf("create room %s, owned by %s", roomID, owner), "",
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) { return a.CreateRoom(ctx, request) })
-	p.recordEffectOn(owner, "room "+string(roomID), func(u *userSnapshot) {
-		u.setMembership(roomID, activeMembership{role: bus.Owner})
+	p.recordChange("room "+string(roomID), bus.PlannedChange{
+		Action: bus.PlanCreateRoom, User: p.users[owner].SignPub, Room: roomID, Encrypted: want.Encrypted,
 	})
 
 	// Let later steps see the new room.
@@ -139,7 +139,7 @@ func (p *planner) planNewRoom(roomID bus.RoomID, owner bus.Handle, want Room) bu
 		Encrypted: want.Encrypted, Description: request.Description,
 	}
 	room.RestrictQueues = !request.OpenQueues
-	room.Members = []bus.MemberInfo{{Handle: owner, Role: bus.Owner, Status: bus.Present}}
+	room.Members = []bus.MemberInfo{{SignPub: p.users[owner].SignPub, Handle: owner, Role: bus.Owner, Status: bus.Present}}
 	p.rooms[roomID] = room
 	p.roles[roomID] = map[bus.Handle]bus.RoomRole{owner: bus.Owner}
 

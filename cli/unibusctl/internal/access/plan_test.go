@@ -165,7 +165,7 @@ func TestPlan(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 			continue
 		}
-		p, err := MakePlan(f, s, c.o)
+		p, err := makeTestPlan(f, s, c.o)
 		if c.wrong != "" {
 			if err == nil || !strings.Contains(err.Error(), c.wrong) || len(p.Steps) > 0 {
 				t.Errorf("%s: %v %v, want %q", name, p.Steps, err, c.wrong)
@@ -202,7 +202,7 @@ func TestPruneRemovesRoomFromInvite(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if p, err := MakePlan(f, s, Options{Prune: true}); err != nil || len(p.Steps) != 2 || !p.Steps[0].Revokes {
+	if p, err := makeTestPlan(f, s, Options{Prune: true}); err != nil || len(p.Steps) != 2 || !p.Steps[0].Revokes {
 		t.Errorf("%+v %v", p, err)
 	}
 }
@@ -216,7 +216,7 @@ func TestARenewedUserHasAccess(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if p, err := MakePlan(f, s, Options{}); err != nil || len(p.Steps) != 3 || !p.Steps[2].Revokes {
+	if p, err := makeTestPlan(f, s, Options{}); err != nil || len(p.Steps) != 3 || !p.Steps[2].Revokes {
 		t.Errorf("%+v %v", p, err)
 	}
 }
@@ -238,7 +238,7 @@ func TestPlanChecksLimits(t *testing.T) {
 	}
 	for text, want := range map[string]string{
 		rooms(500, ""):              "",
-		rooms(501, ""):              "carl would be in 501 rooms, but the limit is 500",
+		rooms(501, ""):              "carl is in 500 rooms, the most a user may be in",
 		rooms(3, "durable: true, "): "",
 		rooms(4, "durable: true, "): "would reserve 128 MiB on each node, but only 100 are left",
 	} {
@@ -247,15 +247,23 @@ func TestPlanChecksLimits(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.FreeBytes = 100 << 20
-		if _, err := MakePlan(f, s, Options{}); (want == "" && err != nil) || (want != "" &&
+		if _, err := makeTestPlan(f, s, Options{}); (want == "" && err != nil) || (want != "" &&
 			(err == nil || !strings.Contains(err.Error(), want))) {
 			t.Errorf("%v, want %q", err, want)
 		}
-		s.OtherRoomCounts = map[bus.Handle]int{"carl": 499}
-		if _, err := MakePlan(f, s, Options{}); err == nil || !strings.Contains(err.Error(), "carl would be in") {
+		cluster := testCluster{State: s}
+		for i := range 499 {
+			carl := bus.MemberInfo{Handle: "carl", Role: bus.Reader, Status: bus.Present}
+			other := bus.RoomDetail{Room: bus.RoomID(fmt.Sprint("other", i)), Status: bus.RoomActive, Members: []bus.MemberInfo{carl}}
+			cluster.unreadRooms = append(cluster.unreadRooms, other)
+		}
+		wantWithOthers := "carl is in 500 rooms"
+		if strings.Contains(want, "would reserve") { // reported before anything that the preview finds
+			wantWithOthers = want
+		}
+		if _, err := makeTestPlan(f, s, Options{Preview: cluster.preview}); err == nil || !strings.Contains(err.Error(), wantWithOthers) {
 			t.Errorf("with 499 other rooms: %v", err)
 		}
-		s.OtherRoomCounts = nil
 	}
 }
 
@@ -270,7 +278,7 @@ func TestInvalidatedInviteIsReplaced(t *testing.T) {
 	s.Invites[0].CreatedBy = keys["ann"]
 	for dead, steps := range map[string]int{"": 0, "ann, who made it, is no admin": 2} {
 		s.Invites[0].Dead = dead
-		if p, err := MakePlan(f, s, Options{}); err != nil || len(p.Steps) != steps {
+		if p, err := makeTestPlan(f, s, Options{}); err != nil || len(p.Steps) != steps {
 			t.Errorf("dead %q: %+v %v, want %d steps", dead, p.Steps, err, steps)
 		}
 	}
@@ -288,7 +296,7 @@ func TestApplyingExportChangesNothing(t *testing.T) {
 	if err != nil {
 		t.Fatalf("%v\n%s", err, text)
 	}
-	p, err := MakePlan(f, s, Options{Prune: true})
+	p, err := makeTestPlan(f, s, Options{Prune: true})
 	if err != nil || len(p.Steps)+len(p.Notes) > 0 {
 		t.Errorf("%+v %v\n%s", p, err, text)
 	}

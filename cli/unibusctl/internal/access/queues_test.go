@@ -34,7 +34,7 @@ func TestSilentFileRestrictsOnlyNewRooms(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := runPlanner(file, clusterWithSettings(t), Options{})
+	p := draftPlan(file, clusterWithSettings(t), Options{})
 	isNoted := slices.ContainsFunc(p.notes, func(note string) bool { return strings.Contains(note, "doesn't name that: plain.") })
 	if !p.rooms["zoo"].RestrictQueues || len(p.steps) != 1 || !isNoted {
 		t.Errorf("room %+v, %d steps, notes %q", p.rooms["zoo"], len(p.steps), p.notes)

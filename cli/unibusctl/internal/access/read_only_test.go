@@ -89,7 +89,7 @@ func TestPlanInvitedAccounts(t *testing.T) {
 		if err != nil {
 			t.Fatal(name, err)
 		}
-		plan, err := MakePlan(f, s, Options{Prune: c.prune, MaxLosingAccess: 100})
+		plan, err := makeTestPlan(f, s, Options{Prune: c.prune, MaxLosingAccess: 100})
 		var got []string
 		for _, step := range plan.Steps {
 			if strings.Contains(step.Description, "zoe") {

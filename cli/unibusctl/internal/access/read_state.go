@@ -121,26 +121,13 @@ func isMoreCurrent(a, b bus.UserInfo) bool {
 	return a.Status == bus.Active || a.CreatedAt.Before(b.CreatedAt)
 }
 
-// readLimits loads into s what the planner needs to tell whether the access file f would exceed one of the cluster's
-// limits. That is each user's rooms, topic patterns and ended grants, the storage format level, and the free storage.
-// It queries only what f could exceed.
+// readLimits loads into s what the planner needs to tell whether the rooms of the access file f would exceed one of the
+// cluster's limits. That is the free storage, the limit of queues and the features of the nodes.
 func (s *State) readLimits(ctx context.Context, cluster Cluster, f File) error {
-	if err := s.readOtherRoomCounts(ctx, cluster, f); err != nil {
-		return err
-	}
-	if err := s.readOtherPatterns(ctx, cluster, f); err != nil {
-		return err
-	}
-	if err := s.readEndedGrants(ctx, cluster, f); err != nil {
-		return err
-	}
-
-	// The rest comes from the cluster's status, which not every implementation of Cluster can report.
+	// All of that comes from the cluster's status, which not every implementation of Cluster can report.
 	reporter, canReportStatus := cluster.(interface {
 		Cluster(ctx context.Context) (bus.Cluster, error)
 	})
-
-	// The status has the free storage, the limit of queues and the nodes' features, which matter only for rooms.
 	if len(f.Rooms) == 0 || !canReportStatus {
 		return nil
 	}
@@ -184,45 +171,6 @@ func (s State) mayReserveStorage(f File) bool {
 	return false
 }
 
-// readOtherRoomCounts counts how many rooms each user has among those whose members weren't read, and stores that in
-// s.OtherRoomCounts. To save requests, it asks only about the users whom f could put into too many rooms.
-func (s *State) readOtherRoomCounts(ctx context.Context, cluster Cluster, f File) error {
-	areMembersRead := map[bus.RoomID]bool{}
-	unreadRooms := 0
-	for _, r := range s.Rooms {
-		areMembersRead[r.Room] = r.Members != nil
-		if r.Status == bus.RoomActive && r.Members == nil {
-			unreadRooms++
-		}
-	}
-
-	roomsInFile := map[bus.Handle]int{}
-	for _, r := range f.Rooms {
-		for username := range r.Members {
-			roomsInFile[username]++
-		}
-	}
-
-	s.OtherRoomCounts = map[bus.Handle]int{}
-	for _, u := range s.Users {
-		listedRooms := roomsInFile[u.Handle]
-		if listedRooms == 0 || listedRooms+unreadRooms <= bus.MaxRoomsPerUser || u.Status == bus.Revoked {
-			continue
-		}
-
-		detail, err := cluster.User(ctx, u.NKey)
-		if err != nil {
-			return err
-		}
-		for _, r := range detail.Rooms {
-			if !areMembersRead[r.Room] {
-				s.OtherRoomCounts[u.Handle]++
-			}
-		}
-	}
-	return nil
-}
-
 // freeRoomBytes returns how many bytes new durable rooms may reserve on each node, or 0 if that is unknown.
 func freeRoomBytes(cluster bus.Cluster) (free int64) {
 	// applyLimit lowers free to what is left of one limit. It leaves at least 1, because 0 means unknown.
@@ -246,74 +194,15 @@ func freeRoomBytes(cluster bus.Cluster) (free int64) {
 	return free
 }
 
-// hasUnloadedMembers reports whether r has members that were not loaded.
-func hasUnloadedMembers(r bus.RoomDetail) bool { return r.Status == bus.RoomActive && r.Members == nil }
-
-// readRoomsOutsideFile loads what planning the access file f needs to know about other rooms. So far, s has no member
-// lists for the rooms that f doesn't name, because a small file for a large cluster must not read every room. This
-// function fills the two gaps that can matter: s.RelatedMembers and s.OtherRooms.
-func (s *State) readRoomsOutsideFile(ctx context.Context, cluster Cluster, f File, o Options) error {
-	isUnloaded := map[bus.RoomID]bool{}
-	for _, r := range s.Rooms {
-		if hasUnloadedMembers(r) {
-			isUnloaded[r.Room] = true
-		}
-	}
-	if len(isUnloaded) == 0 {
+// readEndedGrants loads the expired and revoked grants into s, because a new grant keeps some of their settings. They
+// are needed only if the access file f has accounts, and so may add grants.
+func (s *State) readEndedGrants(ctx context.Context, from Grants, f File) error {
+	if len(f.Accounts) == 0 {
 		return nil
 	}
+	all, err := from.Grants(ctx, bus.GrantQuery{All: true})
 
-	// First, the members of rooms that f can change without naming them: through single sign-on groups, or because the
-	// room automatically admits the members of another room.
-	related := s.relatedRooms(f)
-	s.RelatedMembers = map[bus.RoomID][]bus.MemberInfo{}
-
-	// RunConcurrently takes three functions: a key (calls with equal keys run one at a time, and here all differ), the
-	// request, and a handler for its result. The handlers run one at a time, so they need no lock.
-	err := admin.RunConcurrently(len(related), admin.MaxConcurrentChanges, func(i int) string { return string(related[i]) },
-		func(i int) ([]bus.MemberInfo, error) {
-			return cluster.Members(ctx, related[i], true /* includeFormer */)
-		},
-		func(i int, members []bus.MemberInfo) error {
-			s.RelatedMembers[related[i]] = members
-			return nil
-		})
-	if err != nil {
-		return err
-	}
-
-	// Second, the rooms of certain users, such as one who seems to lose their last room but may be in an unloaded one.
-	// A trial plan shows who they are.
-	users := runPlanner(f, *s, o).usersDependingOnUnreadRooms()
-	s.OtherRooms = map[bus.Handle][]bus.RoomID{}
-	return admin.RunConcurrently(len(users), admin.MaxConcurrentChanges, func(i int) string { return string(users[i].Handle) },
-		func(i int) (bus.UserDetail, error) { return cluster.User(ctx, users[i].SignPub.NKey()) },
-		func(i int, detail bus.UserDetail) error {
-			for _, r := range detail.Rooms {
-				if isUnloaded[r.Room] {
-					s.OtherRooms[users[i].Handle] = append(s.OtherRooms[users[i].Handle], r.Room)
-				}
-			}
-			return nil
-		})
-}
-
-// readSeenKeys sets s.SeenKeys: for each admin who may lose that role under f, the users whose keys the admin has
-// created or seen.
-func (s *State) readSeenKeys(ctx context.Context, cluster Cluster, f File, o Options) {
-	s.SeenKeys = map[bus.Handle][]bus.UserInfo{}
-	for _, u := range s.Users {
-		entry, isInFile := f.Users[u.Handle]
-		isUntouched := !isInFile && !o.Prune
-		staysAdmin := entry.Role == bus.Admin && entry.Expires == "" && (entry.Status == "" || entry.Status == bus.Active)
-		if u.Role != bus.Admin || u.Status == bus.Revoked || isUntouched || staysAdmin {
-			continue
-		}
-
-		// Ignore errors. These keys only add lines to the output, and a node that cannot report them must not keep a
-		// plan from taking access away.
-		if userAccess, err := cluster.UserAccess(ctx, u.SignPub.NKey()); err == nil {
-			s.SeenKeys[u.Handle] = userAccess.Seen.Keys
-		}
-	}
+	// Skip users who are themselves revoked (g.Status), since the plan gives them nothing.
+	s.endedGrants = slices.DeleteFunc(all, func(g bus.GrantInfo) bool { return !g.Ended || g.Status == bus.Revoked })
+	return err
 }

@@ -62,7 +62,7 @@ func TestPlanOfAFormerAdminInAGroupOfAuditors(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		plan, err := MakePlan(f, s, Options{})
+		plan, err := makeTestPlan(f, s, Options{})
 		if err != nil {
 			t.Fatal(err)
 		}

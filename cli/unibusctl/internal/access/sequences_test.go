@@ -452,7 +452,7 @@ func (s *search) exportAndApply(was story) story {
 		s.t.Fatal(err)
 	}
 	grants := storyGrants{take: func(c bus.GrantChange) { is = s.mustTake(is, "its step", accesstest.GrantEvent{Grant: &c}) }}
-	plan, err := MakePlan(f, cluster.State, Options{Prune: true, MaxLosingAccess: 1, Grants: grants})
+	plan, err := makeTestPlan(f, cluster.State, Options{Prune: true, MaxLosingAccess: 1, Grants: grants})
 	for i := 0; err == nil && i < len(plan.Steps); i++ {
 		_, err = plan.Steps[i].Do(s.t.Context(), nil)
 		is.former |= is.minted[0] | is.minted[1]

@@ -33,7 +33,7 @@ func planOf(text string, s State, o Options) (Plan, error) {
 	if err != nil {
 		return Plan{}, err
 	}
-	return MakePlan(f, s, o)
+	return makeTestPlan(f, s, o)
 }
 
 // stepsOf lists the steps, with a minus before those that take access away.

@@ -37,7 +37,7 @@ func TestSSOSection(t *testing.T) {
 		o.Accounts = accounts
 		var p Plan
 		if err == nil {
-			p, err = MakePlan(f, s, o)
+			p, err = makeTestPlan(f, s, o)
 		}
 		if err != nil {
 			return err.Error(), p

@@ -47,7 +47,7 @@ func TestPlanOfTopics(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		plan, err := MakePlan(f, state, Options{})
+		plan, err := makeTestPlan(f, state, Options{})
 		got := ""
 		for _, s := range plan.Steps {
 			got += s.Description

@@ -19,9 +19,13 @@ func numberedEntries(n int, format string) string {
 // A plan accepts as much as the cluster does, and refuses one more. What the cluster has already counts.
 func TestPlanFindsLimits(t *testing.T) {
 	hasEndedGrant := func(s *shop) {
-		s.unplanned.endedGrants = map[bus.Handle][]bus.GrantInfo{"m": {{Account: "old", AccountRights: fullRights}}}
+		s.endedGrants = []bus.GrantInfo{{Account: "old", AccountRights: fullRights, Handle: "m", Ended: true}}
 	}
-	hasOtherPatterns := func(s *shop) { s.unplanned.patterns = map[bus.Handle]int{"m": 100} }
+	hasOtherPatterns := func(s *shop) {
+		for i := range 25 {
+			s.joinUnreadRoom(bus.RoomID(fmt.Sprint("other", i)), "m", &bus.TopicPermissions{Subscribe: []string{"a", "b", "c", "d"}})
+		}
+	}
 	const room = "r%d: {members: {root: owner, m: {role: reader, subscribe: [a, b, c, d]}}}"
 	for _, c := range []struct {
 		file, entry string

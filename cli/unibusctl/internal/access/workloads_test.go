@@ -19,7 +19,7 @@ func (s *shop) addWorkload() {
 	s.Issuers = []bus.IssuerInfo{{Name: "prod", URL: "https://k.example", Logins: 1}}
 	s.Workloads = []bus.WorkloadInfo{{
 		Handle: "m", NKey: s.user("m").SignPub.NKey(),
-		ID: "01", Name: "k8s", Issuer: "prod", Account: "shop", Claims: []bus.Claim{{Name: "sub", Value: "a"}},
+		ID: tokenIDPadding + "01", Name: "k8s", Issuer: "prod", Account: "shop", Claims: []bus.Claim{{Name: "sub", Value: "a"}},
 	}}
 }
 
