@@ -1,12 +1,12 @@
 package repair
 
 import (
-	"encoding/json"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"unibus.internal/internal/natsd/jsapi"
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/services/membership/internal/guard/storecheck"
 	"unibus.internal/services/membership/internal/node/suspect"
@@ -40,9 +40,7 @@ func TestLeadershipGoesToAnUndamagedNode(t *testing.T) {
 // A leader that keeps handing over to a replica that is still being copied would interrupt that copy forever.
 func TestSuspectLeaderWaitsForAReplicaThatIsBeingCopied(t *testing.T) {
 	orders := suspect.Stream{Account: "shop", Name: "ORDERS"}
-	if err := json.Unmarshal([]byte(`{"replicas": [{"name": "n2", "current": true}, {"name": "n3", "current": true}]}`), &orders.Group); err != nil {
-		t.Fatal(err)
-	}
+	orders.Group.Peers = []jsapi.Peer{{Node: "n2", Current: true}, {Node: "n3", Current: true}}
 
 	for state, want := range map[replicaState][]string{replicaGood: {"n3"}, replicaSetAside: nil, replicaStalled: nil} {
 		m := &Manager{cfg: Config{Node: "n1", Now: time.Now}}

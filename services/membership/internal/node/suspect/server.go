@@ -18,22 +18,19 @@ import (
 type Group struct {
 	Name    string // empty with one replica, and while the group does not run
 	Leader  string
-	Peers   []groupPeer
+	Peers   []jsapi.Peer
 	Desired *struct{} // set while the group gains or loses a node
 }
 
-type groupPeer struct {
-	Name      string
-	IsCurrent bool // only the leader knows
-}
-
 // IsCurrent reports whether the local server, as the leader, knows another node to be current.
-func (g Group) IsCurrent(node string) bool { return slices.Contains(g.Peers, groupPeer{node, true}) }
+func (g Group) IsCurrent(node string) bool {
+	return slices.ContainsFunc(g.Peers, func(p jsapi.Peer) bool { return p.Node == node && p.Current })
+}
 
 // PeerNames returns the names of the other nodes in the group.
 func (g Group) PeerNames() (names []string) {
 	for _, p := range g.Peers {
-		names = append(names, p.Name)
+		names = append(names, p.Node)
 	}
 	return names
 }
@@ -174,11 +171,7 @@ func newStream(natsAccount string, reported sys.JszStream) Stream {
 }
 
 func newGroup(cluster jsapi.Cluster) Group {
-	g := Group{Name: cluster.Group, Leader: cluster.Leader, Desired: cluster.Desired}
-	for _, peer := range cluster.Replicas {
-		g.Peers = append(g.Peers, groupPeer{Name: peer.Node, IsCurrent: peer.Current})
-	}
-	return g
+	return Group{Name: cluster.Group, Leader: cluster.Leader, Peers: cluster.Replicas, Desired: cluster.Desired}
 }
 
 // readDetails returns the replicated streams in the given accounts by ID, including their settings and consumers.
