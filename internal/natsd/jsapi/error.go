@@ -4,7 +4,11 @@
 // Also, the linter (.golangci.yml) allows only a few packages to import them.
 package jsapi
 
-import "errors"
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+)
 
 // Error is an error response of the JetStream API, from nats-server or from the unibus gateway.
 type Error struct {
@@ -24,6 +28,32 @@ func (e *Error) Error() string { return e.Description }
 func HasErrCode(err error, errCode int) bool {
 	e, ok := errors.AsType[*Error](err)
 	return ok && e.ErrCode == errCode
+}
+
+// ErrNoResponse means that no server has answered a request in time.
+var ErrNoResponse = errors.New("no server responds")
+
+// Decode returns the error contained in a JetStream API response. If there is none, it decodes the response
+// into result, unless result is nil.
+func Decode(data []byte, result any) error {
+	if len(data) == 0 && result == nil {
+		return nil
+	}
+
+	var failure struct {
+		Error *Error `json:"error"`
+	}
+	if err := json.Unmarshal(data, &failure); err != nil {
+		return fmt.Errorf("cannot decode the server's response: %w", err)
+	}
+	if failure.Error != nil {
+		return failure.Error
+	}
+
+	if result == nil {
+		return nil
+	}
+	return json.Unmarshal(data, result)
 }
 
 // The codes of nats-server's errors. Client libraries turn some of them into errors of their own.

@@ -1,4 +1,9 @@
-package streamio
+// Package snapshot reads and writes nats-server's snapshot archive, which is used both to download and to restore a
+// stream, and uploads such an archive.
+//
+// The archive is S2-compressed. It contains a magic string, the entry state.json, an entry for each consumer and for
+// each message, and a final empty entry.
+package snapshot
 
 import (
 	"bufio"
@@ -6,15 +11,10 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/maphash"
 	"io"
 
 	"github.com/klauspost/compress/s2"
 )
-
-// This file reads and writes nats-server's snapshot archive, which is used both to download and to restore a stream.
-// The archive is S2-compressed. It contains archiveMagic, the entry state.json, an entry for each consumer and for each
-// message, and a final empty entry.
 
 const (
 	archiveMagic = "NATSARC1"
@@ -111,10 +111,10 @@ func readBody(r entrySource, size int) ([]byte, error) {
 	return body, err
 }
 
-// readArchive decompresses a snapshot and calls each for every message. It returns nil only if the snapshot is
+// ReadArchive decompresses a snapshot and calls each for every message. It returns nil only if the snapshot is
 // complete.
-func readArchive(compressed io.Reader, each func(Message) error) error {
-	return readEntries(bufio.NewReader(s2.NewReader(compressed)), func(m Message) error {
+func ReadArchive(compressed io.Reader, each func(Message) error) error {
+	return ReadEntries(bufio.NewReader(s2.NewReader(compressed)), func(m Message) error {
 		if m.Seq == 0 { // a file, not a message
 			return nil
 		}
@@ -122,9 +122,16 @@ func readArchive(compressed io.Reader, each func(Message) error) error {
 	})
 }
 
-// readEntries calls each for every file and message in a decompressed snapshot archive. It returns an error if the
+// IsArchive reports whether r, a decompressed snapshot, has this package's format. A server before 2.15 sends a tar file
+// instead. It consumes nothing.
+func IsArchive(r *bufio.Reader) bool {
+	magic, _ := r.Peek(len(archiveMagic)) // if Peek fails, the next read reports the error
+	return string(magic) == archiveMagic
+}
+
+// ReadEntries calls each for every file and message in a decompressed snapshot archive. It returns an error if the
 // archive ends before its end marker.
-func readEntries(r *bufio.Reader, each func(Message) error) error {
+func ReadEntries(r *bufio.Reader, each func(Message) error) error {
 	magic := make([]byte, len(archiveMagic))
 	if _, err := io.ReadFull(r, magic); err != nil {
 		return fmt.Errorf("the snapshot is incomplete: %w", err)
@@ -145,21 +152,4 @@ func readEntries(r *bufio.Reader, each func(Message) error) error {
 			return err
 		}
 	}
-}
-
-// checksum is a running hash of a sequence of messages. It is much faster than SHA-256, but can only be compared within
-// one process. Its seed is random, so nobody can craft messages that collide.
-type checksum struct {
-	seed maphash.Seed
-	sum  uint64
-}
-
-// add hashes m together with the previous sum, so that the result depends on the order of the messages.
-func (c *checksum) add(m Message) {
-	type link struct {
-		previousSum, seq, header, data uint64
-		nanos                          int64
-		subject                        string
-	}
-	c.sum = maphash.Comparable(c.seed, link{c.sum, m.Seq, maphash.Bytes(c.seed, m.Header), maphash.Bytes(c.seed, m.Data), m.Nanos, m.Subject})
 }

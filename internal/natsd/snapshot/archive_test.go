@@ -1,4 +1,4 @@
-package streamio
+package snapshot
 
 import (
 	"bytes"
@@ -40,7 +40,7 @@ func TestSnapshotMustBeWhole(t *testing.T) {
 	entries := slices.Concat([]Message{{Subject: "state.json", Data: []byte("{}")}}, sampleEntries(), []Message{{}})
 	whole := append([]byte(archiveMagic), encodeEntries(entries)...)
 	var got []Message
-	err := readArchive(compress(t, whole), func(e Message) error {
+	err := ReadArchive(compress(t, whole), func(e Message) error {
 		got = append(got, e)
 		return nil
 	})
@@ -48,7 +48,7 @@ func TestSnapshotMustBeWhole(t *testing.T) {
 		t.Fatalf("%+v: %v", got, err)
 	}
 	for size := range whole {
-		if readArchive(compress(t, whole[:size]), func(Message) error { return nil }) == nil {
+		if ReadArchive(compress(t, whole[:size]), func(Message) error { return nil }) == nil {
 			t.Errorf("%d of %d bytes pass for a snapshot", size, len(whole))
 		}
 	}

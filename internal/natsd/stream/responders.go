@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 const (
@@ -26,4 +28,26 @@ func RetryWithoutResponders(ctx context.Context, request func() error) error {
 			return err
 		}
 	}
+}
+
+// Request sends a request, with [RetryWithoutResponders], and returns the response's data. It returns
+// [jsapi.ErrNoResponse] if no server responds within timeout.
+func Request(ctx context.Context, nc *nats.Conn, subject string, body []byte, timeout time.Duration) ([]byte, error) {
+	requestCtx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	var response *nats.Msg
+	err := RetryWithoutResponders(requestCtx, func() (err error) {
+		response, err = nc.RequestWithContext(requestCtx, subject, body)
+		return err
+	})
+	switch {
+	case ctx.Err() != nil:
+		return nil, ctx.Err()
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, nats.ErrNoResponders):
+		return nil, jsapi.ErrNoResponse
+	case err != nil:
+		return nil, err
+	}
+	return response.Data, nil
 }

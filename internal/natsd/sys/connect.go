@@ -4,13 +4,13 @@ import (
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/json"
 	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // ConnectOptions describes how a unibus service or command connects to NATS: the server, the static nkey and the
@@ -74,19 +74,11 @@ func Connect(o ConnectOptions) (*nats.Conn, error) {
 	return nc, nil
 }
 
-// errCodeNoLeader is the code of nats-server's error for a cluster without a leader.
-const errCodeNoLeader = 10008
-
 // IsLeaderless reports whether the connection's server has lost the JetStream leader, as when it is partitioned from the
 // others. It returns false if the server does not respond in time.
 func IsLeaderless(nc *nats.Conn, timeout time.Duration) bool {
 	m, err := nc.Request("$JS.API.INFO", nil, timeout)
-	var response struct {
-		Error struct {
-			Code int `json:"err_code"`
-		} `json:"error"`
-	}
-	return err == nil && json.Unmarshal(m.Data, &response) == nil && response.Error.Code == errCodeNoLeader
+	return err == nil && jsapi.HasErrCode(jsapi.Decode(m.Data, nil), jsapi.CodeUnavailable)
 }
 
 // nkeyOption returns a NATS option that authenticates with the nkey seed in file. The seed is read for each signature, and

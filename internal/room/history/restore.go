@@ -1,38 +1,33 @@
 package history
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
-	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"sync"
 	"time"
 
-	"github.com/klauspost/compress/s2"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/snapshot"
 	"unibus.internal/internal/natsd/stream"
 )
 
 const (
-	// restoreChunkSize is how many bytes of the restore archive are sent to the server at once. The server aborts
-	// the restore if writing one chunk to disk takes more than 5 s.
-	restoreChunkSize = 64 << 10
 	// maxChunkInterval is the longest pause allowed between two chunks of a restore; longer pauses are filled with
 	// padding. The server aborts a restore after 5 s of silence, and reading the next message from the backup may take
 	// longer than that.
 	maxChunkInterval = time.Second
-	// chunkAckTimeout limits the wait for a chunk's acknowledgement. loadTimeout applies to the last chunk, which is
-	// acknowledged when the leader has everything on disk.
-	chunkAckTimeout = 20 * time.Second
-	loadTimeout     = 2 * time.Minute
+
+	// These limit how much of a restore may be unacknowledged.
+	maxChunksInFlight   = 8
+	maxMessagesInFlight = 512
 )
 
 // Restore creates the stream of a durable room from backed-up messages. The room must not have a stream yet. Call Write
@@ -49,13 +44,10 @@ type Restore struct {
 	lastSeq      uint64
 	count        uint64
 
-	mu         sync.Mutex // guards the rest
-	window     *chunkWindow
-	archive    *s2.Writer
-	unsent     bytes.Buffer // parts of the archive that are still to be sent
-	lastSentAt time.Time
-	sendErr    error // set if the server has missed a chunk
-	finished   bool
+	mu       sync.Mutex // guards the rest
+	upload   *snapshot.Upload
+	sendErr  error // set if the server has missed a chunk
+	finished bool
 }
 
 // BeginRestore starts restoring a room's stream on the server. extent is the count and sequence range of the messages,
@@ -79,55 +71,54 @@ func BeginRestore(
 		r.config.Metadata[stream.SkippedKey] = string(extent.Skipped)
 	}
 
-	// Ask the server to begin the restore. It replies with the subject for the archive's chunks.
-	config := r.config
-	config.MaxAge = 0 // nothing may expire before the messages are read back
-	state := map[string]any{
+	state := jsapi.Fields{
 		"messages": extent.Messages, "bytes": 0, "first_seq": extent.FirstSeq,
 		"last_seq": extent.LastSeq, "consumer_count": 0,
 	}
-	request, err := json.Marshal(map[string]any{"config": config, "state": state})
-	if err != nil {
-		return nil, bus.E(bus.Internal, "encode the restore of room %s: %w", room, err)
-	}
-	chunkSubject, err := r.request(ctx, "$JS.API.STREAM.RESTORE."+r.config.Name, request, chunkAckTimeout)
+	chunkSubject, err := r.requestRestore(ctx, state)
 	if err != nil {
 		return nil, err
 	}
 
-	// The archive begins with a magic string and the stream's state.
-	r.archive = newArchive(&r.unsent)
-	stateJSON, err := json.Marshal(state)
-	if err == nil {
-		_, err = r.archive.Write([]byte("NATSARC1"))
-	}
-	if err == nil {
-		err = r.writeEntry("state.json", time.Time{}, 0, nil, stateJSON)
-	}
+	window := snapshot.FixedWindow{Chunks: maxChunksInFlight, Messages: maxMessagesInFlight}
+	r.upload, err = snapshot.NewUpload(nc, chunkSubject, state, window)
 	if err != nil {
-		return nil, bus.E(bus.Internal, "encode the restore of room %s: %w", room, err)
-	}
-
-	if r.window, err = openChunkWindow(nc, chunkSubject); err != nil {
 		return nil, r.wrapError(err)
 	}
 	go r.keepAlive(ctx)
 	return r, nil
 }
 
+// requestRestore asks the server to begin the restore, and returns the subject for the archive's chunks.
+func (r *Restore) requestRestore(ctx context.Context, state jsapi.Fields) (chunkSubject string, err error) {
+	config := r.config
+	config.MaxAge = 0 // nothing may expire before the messages are read back
+	request, err := json.Marshal(jsapi.Fields{"config": config, "state": state})
+	if err != nil {
+		return "", bus.E(bus.Internal, "encode the restore of room %s: %w", r.room, err)
+	}
+
+	data, err := stream.Request(ctx, r.nc, "$JS.API.STREAM.RESTORE."+config.Name, request, snapshot.AckTimeout)
+	if err != nil {
+		return "", r.wrapRequestError(err)
+	}
+	var response struct {
+		Subject string `json:"deliver_subject"`
+	}
+	if err := jsapi.Decode(data, &response); err != nil {
+		return "", r.wrapRequestError(err)
+	}
+	return response.Subject, nil
+}
+
 // keepAlive sends padding while no message is written, so that the server does not time out the restore.
 func (r *Restore) keepAlive(ctx context.Context) {
-	const paddingBlockType = 0x80 // block type that an s2 reader skips
-
 	for stream.Pause(ctx, maxChunkInterval/2) == nil {
 		r.mu.Lock()
-		if !r.finished && time.Since(r.lastSentAt) >= maxChunkInterval/2 {
-			if err := r.archive.AddSkippableBlock(paddingBlockType, []byte{0}); err != nil {
-				r.sendErr = r.wrapError(err)
-			}
-			_ = r.sendChunks(ctx, 1) // send everything that is buffered; the next Write returns any error
-		}
 		isDone := r.finished || r.sendErr != nil
+		if !isDone {
+			r.sendErr = r.upload.PadIfIdle(ctx, maxChunkInterval/2) // the next Write returns any error
+		}
 		r.mu.Unlock()
 
 		if isDone {
@@ -141,49 +132,15 @@ func (r *Restore) Abandon() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.finished = true
-	r.window.close()
-}
-
-// newArchive returns an S2 writer for the archive format that nats-server restores from. The writer starts no
-// goroutine, so it writes each full block to w before it returns.
-func newArchive(w io.Writer) *s2.Writer {
-	return s2.NewWriter(w, s2.WriterUncompressed(), s2.WriterConcurrency(1), s2.WriterBlockSize(restoreChunkSize))
-}
-
-// request sends the initial restore request or the end of the archive, and waits for the response. For the initial
-// request, it returns the subject to which the chunks must be sent.
-func (r *Restore) request(ctx context.Context, subject string, data []byte, timeout time.Duration) (chunkSubject string, err error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	m, err := r.nc.RequestWithContext(ctx, subject, data)
-	if err == nil {
-		chunkSubject, err = decodeRestoreResponse(m.Data)
-	}
-	if err != nil {
-		return "", r.wrapRequestError(err)
-	}
-	return chunkSubject, nil
-}
-
-// decodeRestoreResponse parses the server's response to a restore request or to a chunk, and returns any error that it
-// reports. Only the response to the initial request contains chunkSubject.
-func decodeRestoreResponse(data []byte) (chunkSubject string, err error) {
-	var response struct {
-		Error *jetstream.APIError `json:"error"`
-		To    string              `json:"deliver_subject"`
-	}
-	if len(data) > 0 { // a chunk may get an empty response
-		err = json.Unmarshal(data, &response)
-	}
-	if response.Error != nil {
-		err = response.Error
-	}
-	return response.To, err
+	r.upload.Close()
 }
 
 // wrapRequestError wraps the error of a failed request. A missing permission looks like a server that does not respond,
 // so it adds the connection's last error if that is a permission violation.
 func (r *Restore) wrapRequestError(err error) error {
+	if e, isAPIError := errors.AsType[*jsapi.Error](err); isAPIError { // use the type of the package's other requests
+		err = &jetstream.APIError{Code: e.Code, ErrorCode: jetstream.ErrorCode(e.ErrCode), Description: e.Description}
+	}
 	if last := r.nc.LastError(); errors.Is(last, nats.ErrPermissionViolation) {
 		err = errors.Join(err, last)
 	}
@@ -194,7 +151,7 @@ func (r *Restore) wrapRequestError(err error) error {
 func (r *Restore) wrapError(err error) error {
 	var apiErr *jetstream.APIError
 	switch {
-	case errors.As(err, &apiErr) && apiErr.ErrorCode == errRestoreExists:
+	case errors.As(err, &apiErr) && apiErr.ErrorCode == jsapi.CodeStreamExists:
 		return bus.E(bus.Conflict, "room %s already has a stream", r.room).WithHint("run the command again with --dry-run")
 	case errors.As(err, &apiErr) && slices.Contains(noSpaceCodes, apiErr.ErrorCode):
 		return wrapStreamError(r.room, err)
@@ -207,31 +164,6 @@ func (r *Restore) wrapError(err error) error {
 			WithHint("unibusctl config render, and deploy: the nodes' configuration lacks this permission")
 	}
 	return bus.E(bus.Unavailable, "the messages of room %s cannot be restored: %w", r.room, err).WithHint("repeat the command to continue")
-}
-
-// errRestoreExists is nats-server's JSStreamNameExistRestoreFailedErr.
-const errRestoreExists = 10130
-
-// writeEntry adds one entry to the archive: lengths, time, sequence number, name, headers
-// and payload.
-func (r *Restore) writeEntry(name string, at time.Time, seq uint64, header, data []byte) error {
-	var nanos int64
-	if !at.IsZero() {
-		nanos = at.UnixNano()
-	}
-
-	prefix := binary.AppendUvarint(nil, uint64(len(name)))
-	prefix = binary.AppendVarint(prefix, nanos)
-	prefix = binary.AppendUvarint(prefix, seq)
-	prefix = binary.AppendUvarint(prefix, uint64(len(header)))
-	prefix = binary.AppendUvarint(prefix, uint64(len(data)))
-
-	for _, part := range [][]byte{append(prefix, name...), header, data} {
-		if _, err := r.archive.Write(part); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // Write adds the next message to the restore. It returns a bus.Invalid error if m is not a valid message of the room or
@@ -252,21 +184,17 @@ func (r *Restore) Write(ctx context.Context, m stream.Record) error {
 		r.digest.Add(m)
 	}
 
-	if err := r.writeEntry(m.Key, m.At, m.Revision, encodeHeader(m.Header), m.Value); err != nil {
-		return r.wrapError(err)
+	entry := snapshot.Message{Subject: m.Key, Seq: m.Revision, Header: encodeHeader(m.Header), Data: m.Value}
+	if !m.At.IsZero() {
+		entry.Nanos = m.At.UnixNano()
 	}
-	return r.sendChunks(ctx, restoreChunkSize)
-}
-
-// sendChunks sends the buffered archive data to the server in chunks, until fewer than minBytes remain.
-func (r *Restore) sendChunks(ctx context.Context, minBytes int) error {
-	for r.sendErr == nil && r.unsent.Len() >= minBytes {
-		if err := r.window.send(ctx, r.unsent.Next(restoreChunkSize), r.count); err != nil {
-			r.sendErr = r.wrapRequestError(err)
-		}
-		r.lastSentAt = time.Now()
+	if r.sendErr == nil {
+		r.sendErr = r.upload.Add(ctx, entry)
 	}
-	return r.sendErr
+	if r.sendErr != nil {
+		return r.wrapRequestError(r.sendErr)
+	}
+	return nil
 }
 
 // Finish completes the restore. It returns nil when three nodes have the stream, the
@@ -302,30 +230,21 @@ func (r *Restore) finishArchive(ctx context.Context) error {
 	defer r.mu.Unlock()
 
 	r.finished = true
-
-	// An empty entry marks the end of the archive.
-	if err := errors.Join(r.writeEntry("", time.Time{}, 0, nil, nil), r.archive.Close()); err != nil {
-		return r.wrapError(err)
+	if r.sendErr == nil {
+		r.sendErr = r.upload.Finish(ctx)
 	}
-
-	// Flush all remaining bytes.
-	if err := r.sendChunks(ctx, 1); err != nil {
-		return err
+	if r.sendErr != nil {
+		return r.wrapRequestError(r.sendErr)
 	}
-	if err := r.window.drain(ctx); err != nil {
-		return r.wrapRequestError(err)
-	}
-
-	_, err := r.request(ctx, r.window.subject, nil, loadTimeout) // an empty chunk ends the archive
-	return err
+	return nil
 }
 
 // waitForReplicas waits until all three nodes have the complete stream. It gives up if no follower makes progress for
-// loadTimeout.
+// snapshot.LoadTimeout.
 func (r *Restore) waitForReplicas(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stallTimer := time.AfterFunc(loadTimeout, cancel)
+	stallTimer := time.AfterFunc(snapshot.LoadTimeout, cancel)
 	defer stallTimer.Stop()
 
 	lastLag := map[string]uint64{}
@@ -337,7 +256,7 @@ func (r *Restore) waitForReplicas(ctx context.Context) error {
 			if cluster != nil && cluster.Leader != "" {
 				for _, peer := range cluster.Replicas {
 					if peer.Lag > 0 && peer.Lag < lastLag[peer.Name] {
-						stallTimer.Reset(loadTimeout)
+						stallTimer.Reset(snapshot.LoadTimeout)
 					}
 					lastLag[peer.Name] = peer.Lag
 					if peer.Current && !peer.Offline && peer.Lag == 0 {

@@ -7,6 +7,7 @@ import (
 	"iter"
 
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/internal/natsd/snapshot"
 )
 
 // This file compares a stream in the cluster with its copy in the backup.
@@ -40,8 +41,8 @@ func (r *accountRestorer) compareWithBackup(ctx context.Context, c *streamio.Cli
 func (r *accountRestorer) compareOnce(ctx context.Context, c *streamio.Client, report *StreamReport) (missing uint64, err error) {
 	// Turn the backup's messages into an iterator.
 	var readErr error
-	nextSaved, stop := iter.Pull(func(yield func(streamio.Message) bool) {
-		readErr = r.backupReader(report)(func(m streamio.Message) error {
+	nextSaved, stop := iter.Pull(func(yield func(snapshot.Message) bool) {
+		readErr = r.backupReader(report)(func(m snapshot.Message) error {
 			if !yield(m) {
 				return errStopReading
 			}
@@ -51,7 +52,7 @@ func (r *accountRestorer) compareOnce(ctx context.Context, c *streamio.Client, r
 	defer stop()
 
 	missing = report.Messages
-	_, err = c.Snapshot(ctx, report.name(), report.Bytes, streamio.LargeChunkBytes, func(got streamio.Message) error {
+	_, err = c.Snapshot(ctx, report.name(), report.Bytes, streamio.LargeChunkBytes, func(got snapshot.Message) error {
 		if got.Seq > report.LastSeq {
 			return nil // newer than the backup
 		}

@@ -5,6 +5,7 @@ import (
 
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/snapshot"
 )
 
 // This file adapts a stream that is restored under another name.
@@ -23,7 +24,7 @@ func readOnlyCopySettings(name string) jsapi.Fields {
 
 // renameSubject adapts a message's subject if a key-value bucket or object store is restored under another name,
 // because clients derive the subjects from the bucket's name. Other messages are returned unchanged.
-func (r *StreamReport) renameSubject(m streamio.Message) streamio.Message {
+func (r *StreamReport) renameSubject(m snapshot.Message) snapshot.Message {
 	// r.Stream is the original name of the stream, and r.As the new one. Both must be buckets of the same kind.
 	for streamPrefix, subjectPrefix := range map[string]string{"KV_": "$KV.", "OBJ_": "$O."} {
 		bucket, isBucketName := strings.CutPrefix(r.As, streamPrefix)

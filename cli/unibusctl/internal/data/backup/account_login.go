@@ -11,6 +11,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/natsd/appstream"
+	"unibus.internal/internal/natsd/jsapi"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -75,7 +76,7 @@ func askUntilOneResponds[T any](ctx context.Context, view *lease.View, ask func(
 			return err
 		}
 		if byNode, err = ask(nodes); len(byNode) == 0 {
-			return cmp.Or(err, streamio.ErrNoResponse)
+			return cmp.Or(err, jsapi.ErrNoResponse)
 		}
 		return nil
 	})

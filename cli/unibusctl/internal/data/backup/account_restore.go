@@ -16,6 +16,7 @@ import (
 	"unibus.internal/internal/account/sites"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/snapshot"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 )
@@ -124,8 +125,8 @@ func (r *accountRestorer) client(account bus.AppAccount) *streamio.Client {
 
 // backupReader returns a function that reads the backup's messages of report's stream.
 func (r *accountRestorer) backupReader(report *StreamReport) streamio.ReadFunc {
-	return func(each func(streamio.Message) error) error {
-		return r.backup.readMessages(report.saved, func(m streamio.Message) error { return each(report.renameSubject(m)) })
+	return func(each func(snapshot.Message) error) error {
+		return r.backup.readMessages(report.saved, func(m snapshot.Message) error { return each(report.renameSubject(m)) })
 	}
 }
 

@@ -19,6 +19,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/internal/natsd/appstream"
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/snapshot"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -353,13 +354,13 @@ func (s *streamSaver) copyMessages(ctx context.Context, before jsapi.StreamInfo)
 
 	// Take the snapshot, which passes each message to c.add. snapshot has the stream's settings and state at its start.
 	// After an error, the steps below are skipped.
-	snapshot, err := s.client.Snapshot(ctx, name, before.State.Bytes, streamio.SmallChunkBytes, c.add)
-	c.stateAtStart = snapshot.State
+	start, err := s.client.Snapshot(ctx, name, before.State.Bytes, streamio.SmallChunkBytes, c.add)
+	c.stateAtStart = start.State
 	c.snapshotMessages = c.messages
 
 	// Messages that were replaced during the snapshot are missing from it, so fetch their replacements.
-	if err == nil && c.subjectHashes != nil && c.messages < snapshot.State.Messages {
-		err = c.addReplacements(ctx, snapshot.State.LastSeq)
+	if err == nil && c.subjectHashes != nil && c.messages < start.State.Messages {
+		err = c.addReplacements(ctx, start.State.LastSeq)
 	}
 	if err == nil {
 		err = c.flush()
@@ -368,7 +369,7 @@ func (s *streamSaver) copyMessages(ctx context.Context, before jsapi.StreamInfo)
 	// Desired is set while a stream is being scaled or moved. Its snapshot then still has the old settings, so save the
 	// new ones.
 	if wanted := before.Config; err == nil && before.Cluster.Desired != nil {
-		snapshot.Config = jsapi.WithFields(snapshot.Config,
+		start.Config = jsapi.WithFields(start.Config,
 			jsapi.Fields{"num_replicas": wanted.Replicas, "retention": wanted.Retention, "placement": wanted.Placement})
 	}
 	if err != nil {
@@ -376,11 +377,11 @@ func (s *streamSaver) copyMessages(ctx context.Context, before jsapi.StreamInfo)
 	}
 
 	// Describe the copy.
-	saved := &savedStream{SHA256: c.digest(), Config: snapshot.Config, Created: before.Created, Sources: streamio.SourcePositionsOf(before)}
+	saved := &savedStream{SHA256: c.digest(), Config: start.Config, Created: before.Created, Sources: streamio.SourcePositionsOf(before)}
 	saved.Stream = name
 	saved.Bytes = c.bytes
 	saved.Replicas = before.Config.Replicas
-	saved.Extent = stream.Extent{Messages: c.messages, FirstSeq: c.first, LastSeq: max(c.last, snapshot.State.LastSeq)}
+	saved.Extent = stream.Extent{Messages: c.messages, FirstSeq: c.first, LastSeq: max(c.last, start.State.LastSeq)}
 	if saved.Messages == 0 && saved.LastSeq > 0 {
 		saved.FirstSeq = saved.LastSeq + 1 // as JetStream reports an emptied stream
 	}
@@ -406,7 +407,7 @@ type streamCopy struct {
 }
 
 // add counts m and appends it to the current batch, which is written to the backup once it is large enough.
-func (c *streamCopy) add(m streamio.Message) error {
+func (c *streamCopy) add(m snapshot.Message) error {
 	if err := c.tally.add(m); err != nil {
 		return err
 	}
@@ -458,7 +459,7 @@ func (c *streamCopy) addReplacements(ctx context.Context, snapshotEnd uint64) er
 
 	// A key that was replaced yet again is still missing, and reading on in order might never catch up with it. So
 	// fetch the last message of each missing subject.
-	var latest []streamio.Message
+	var latest []snapshot.Message
 	for _, subject := range subjects {
 		if c.subjectHashes[maphash.String(c.seed, subject)] { // the copy already has a message on this subject
 			continue
@@ -474,7 +475,7 @@ func (c *streamCopy) addReplacements(ctx context.Context, snapshotEnd uint64) er
 	}
 
 	// The backup must have its messages in sequence order.
-	slices.SortFunc(latest, func(a, b streamio.Message) int { return cmp.Compare(a.Seq, b.Seq) })
+	slices.SortFunc(latest, func(a, b snapshot.Message) int { return cmp.Compare(a.Seq, b.Seq) })
 	for _, m := range latest {
 		if err := c.add(m); err != nil {
 			return err

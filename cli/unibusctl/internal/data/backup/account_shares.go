@@ -25,7 +25,7 @@ func DeclaredShares(ctx context.Context, view *lease.View) (shares []bus.AppShar
 
 		var responded int
 		if shares, responded, err = sys.RequestAppShares(ctx, view.Config().Conn, nodes); responded == 0 {
-			return streamio.ErrNoResponse
+			return jsapi.ErrNoResponse
 		}
 		return err
 	})

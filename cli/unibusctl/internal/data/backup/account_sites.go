@@ -12,6 +12,7 @@ import (
 	"unibus.internal/internal/account/sites"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/snapshot"
 )
 
 // This file does for streams at remote sites (leaf nodes) what account_origins.go does for streams in the cluster.
@@ -230,7 +231,7 @@ type siteSource struct {
 
 // willCopyAgain reports whether a remote site's source will copy the restored message m a second time: m is in the
 // range that the source reads again, and matches its filters.
-func (s *siteSource) willCopyAgain(m streamio.Message) bool {
+func (s *siteSource) willCopyAgain(m snapshot.Message) bool {
 	filters := []string{s.Filter}
 	if len(s.Transforms) > 0 {
 		filters = nil
@@ -268,7 +269,7 @@ func (r *accountRestorer) noteSiteSources(origin *StreamReport) error {
 	}
 
 	// Count the backup's messages in those ranges.
-	err := r.backupReader(origin)(func(m streamio.Message) error {
+	err := r.backupReader(origin)(func(m snapshot.Message) error {
 		for _, s := range sources {
 			if s.willCopyAgain(m) {
 				s.repeats++

@@ -10,6 +10,7 @@ import (
 	"github.com/klauspost/compress/s2"
 
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/internal/natsd/snapshot"
 )
 
 // This file counts and checks the stream messages in a backup's records.
@@ -18,10 +19,10 @@ import (
 const batchBytes = 256 << 10
 
 // readBatch calls each for every message in one backup record. The record is an S2 block of snapshot archive entries.
-func readBatch(block []byte, each func(streamio.Message) error) error {
+func readBatch(block []byte, each func(snapshot.Message) error) error {
 	// Reject a block that is larger than any batch, before allocating memory for it.
-	if size, err := s2.DecodedLen(block); err == nil && size > 2*batchBytes+streamio.MaxMessageBytes {
-		return streamio.ErrMessageTooLarge
+	if size, err := s2.DecodedLen(block); err == nil && size > 2*batchBytes+snapshot.MaxMessageBytes {
+		return snapshot.ErrMessageTooLarge
 	}
 	entries, err := s2.Decode(nil, block)
 	if err != nil {
@@ -29,7 +30,7 @@ func readBatch(block []byte, each func(streamio.Message) error) error {
 	}
 
 	for r := bytes.NewBuffer(entries); r.Len() > 0; {
-		m, err := streamio.ReadMessage(r)
+		m, err := snapshot.ReadMessage(r)
 		if err != nil {
 			return fmt.Errorf("a stream message cannot be read: %w", err)
 		}
@@ -62,7 +63,7 @@ func newTally() *tally {
 
 // add includes m in the stream's totals and digest. It returns an error if m is out of order, because nats-server would
 // refuse to restore it.
-func (t *tally) add(m streamio.Message) error {
+func (t *tally) add(m snapshot.Message) error {
 	if m.Seq <= t.last {
 		return fmt.Errorf("the stream's messages are out of order: message %d comes after message %d", m.Seq, t.last)
 	}

@@ -12,10 +12,10 @@ import (
 	"github.com/klauspost/compress/s2"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/internal/account/applimit"
 	"unibus.internal/internal/control/rescue"
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/snapshot"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 )
@@ -25,7 +25,7 @@ func FuzzReadBatch(f *testing.F) {
 	f.Add(bytes.Repeat([]byte{0xff}, 60))
 	f.Fuzz(func(t *testing.T, plain []byte) {
 		size := 0
-		err := readBatch(s2.Encode(nil, plain), func(e streamio.Message) error {
+		err := readBatch(s2.Encode(nil, plain), func(e snapshot.Message) error {
 			size += len(e.Subject) + len(e.Header) + len(e.Data)
 			return nil
 		})
@@ -194,14 +194,14 @@ func TestRepairAsksAboutTokens(t *testing.T) {
 	}
 }
 
-func sampleEntries() []streamio.Message {
-	return []streamio.Message{
+func sampleEntries() []snapshot.Message {
+	return []snapshot.Message{
 		{Subject: "orders.new", Nanos: 1, Seq: 4, Header: []byte("NATS/1.0\r\nA: b\r\n\r\n"), Data: []byte("one")},
 		{Subject: "orders.\xff", Nanos: 2, Seq: 7, Header: []byte{}, Data: []byte{}},
 	}
 }
 
-func encodeEntries(entries []streamio.Message) (b []byte) {
+func encodeEntries(entries []snapshot.Message) (b []byte) {
 	for _, e := range entries {
 		b = e.AppendTo(b)
 	}

@@ -15,17 +15,17 @@ import (
 const cleanupTimeout = 5 * time.Second
 
 // abortUpload ends a failed upload and deletes the partly written stream, unless it may contain messages from another
-// source. It runs even if ctx is canceled.
-func (w *Writer) abortUpload(ctx context.Context, u *upload) {
+// source. It runs even if ctx is canceled. mayBeComplete is true if the server may have the end of the archive.
+func (w *Writer) abortUpload(ctx context.Context, chunkSubject string, mayBeComplete bool) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
 	// The next two requests get no response if the server is gone, so each may use only part of the timeout. The empty
 	// chunk ends the upload. Without it, the server would wait several seconds for more data.
-	_ = w.Client.send(ctx, u.subject, nil, nil, cleanupTimeout/4)
+	_ = w.Client.send(ctx, chunkSubject, nil, nil, cleanupTimeout/4)
 
 	var info jsapi.StreamInfo
 	err := w.Client.send(ctx, "$JS.API.STREAM.INFO."+w.name(), nil, &info, cleanupTimeout/4)
-	if w.hasOnlyUploadedMessages(info, err, u.mayBeComplete) {
+	if w.hasOnlyUploadedMessages(info, err, mayBeComplete) {
 		_ = w.Client.DeleteStream(ctx, w.name()) // the caller reports the upload's error instead
 	}
 }

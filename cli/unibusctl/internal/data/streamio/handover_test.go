@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/snapshot"
 )
 
 // Many messages go to a closed pair of replicas. If they cannot, and that makes them slow, the operator is told.
@@ -93,7 +94,7 @@ func TestShortFollowerIsNotKept(t *testing.T) {
 		after := jsapi.StreamInfo{Now: began.Add(c.took), State: jsapi.StreamState{LastSeq: 10 + c.added}}
 		for seq := uint64(1); seq <= after.State.LastSeq; seq++ {
 			stored := began.Add((time.Duration(seq) - 10) * time.Hour)
-			m := Message{Seq: seq, Subject: fmt.Sprint("s.", seq%2), Nanos: stored.UnixNano(), Header: []byte(headers[seq])}
+			m := snapshot.Message{Seq: seq, Subject: fmt.Sprint("s.", seq%2), Nanos: stored.UnixNano(), Header: []byte(headers[seq])}
 			if seq <= w.LastSeq {
 				w.mustKeep.add(m)
 			}

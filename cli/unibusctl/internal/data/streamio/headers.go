@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/snapshot"
 )
 
 // This file edits the message headers that the servers set or act on.
@@ -54,7 +55,7 @@ func editSourceWords(header []byte, edit func([]string) []string) []byte {
 // WithoutSourceIdentity returns m without the last word of its Nats-Stream-Source header, which identifies the stream
 // that m was copied from. The output for a given message must stay the same in future releases, because the digests in
 // existing backups depend on it.
-func WithoutSourceIdentity(m Message) Message {
+func WithoutSourceIdentity(m snapshot.Message) snapshot.Message {
 	m.Header = editSourceWords(m.Header, func(words []string) []string {
 		if len(words) != sourceHeaderWords { // the header has no identity
 			return words
@@ -65,7 +66,7 @@ func WithoutSourceIdentity(m Message) Message {
 }
 
 // WithoutSourceHeader returns m without its Nats-Stream-Source header, as it was in the stream that it was copied from.
-func WithoutSourceHeader(m Message) Message {
+func WithoutSourceHeader(m snapshot.Message) snapshot.Message {
 	before, rest, isSourced := bytes.Cut(m.Header, []byte(sourceHeader))
 	end := bytes.Index(rest, []byte("\r\n"))
 	if !isSourced || end < 0 {
@@ -90,7 +91,7 @@ const (
 )
 
 // withTTLHeaderRenamed returns m with its Nats-TTL header renamed, so that the servers ignore it.
-func withTTLHeaderRenamed(m Message) Message {
+func withTTLHeaderRenamed(m snapshot.Message) snapshot.Message {
 	if bytes.Contains(m.Header, []byte(ttlHeader)) {
 		m.Header = bytes.ReplaceAll(m.Header, []byte(ttlHeader), []byte(pastTTLHeader))
 	}
@@ -98,14 +99,14 @@ func withTTLHeaderRenamed(m Message) Message {
 }
 
 // expiresBefore reports whether a message has a TTL that ends before the given time.
-func (m Message) expiresBefore(at time.Time) bool {
-	ttl, hasTTL := m.ttl()
+func expiresBefore(m snapshot.Message, at time.Time) bool {
+	ttl, hasTTL := messageTTL(m)
 	return hasTTL && ttl < at.Sub(time.Unix(0, m.Nanos))
 }
 
-// ttl returns the value of the message's Nats-TTL header, which is a number of seconds or a duration. The bool is false
+// messageTTL returns the value of the message's Nats-TTL header, which is a number of seconds or a duration. The bool is false
 // if the header is missing, can't be parsed, or is a number below 1.
-func (m Message) ttl() (time.Duration, bool) {
+func messageTTL(m snapshot.Message) (time.Duration, bool) {
 	_, rest, hasTTL := bytes.Cut(m.Header, []byte(ttlHeader))
 	if !hasTTL {
 		return 0, false
@@ -122,10 +123,10 @@ func (m Message) ttl() (time.Duration, bool) {
 	return ttl, err == nil
 }
 
-// lifetime returns the age at which a stream with this configuration may remove the message. expires is false if there
+// messageLifetime returns the age at which a stream with this configuration may remove the message. expires is false if there
 // is no such age.
-func (m Message) lifetime(config jsapi.StreamConfig) (age time.Duration, expires bool) {
-	if ttl, hasTTL := m.ttl(); hasTTL && config.AllowTTL {
+func messageLifetime(m snapshot.Message, config jsapi.StreamConfig) (age time.Duration, expires bool) {
+	if ttl, hasTTL := messageTTL(m); hasTTL && config.AllowTTL {
 		return min(ttl, cmp.Or(config.MaxAge, ttl)), true
 	}
 	return config.MaxAge, config.MaxAge > 0
@@ -143,11 +144,11 @@ type messageFitter struct {
 
 // fit prepares message m for upload. It edits the headers that would make the servers drop or reject the message, and
 // counts those edits.
-func (f *messageFitter) fit(m Message) Message {
+func (f *messageFitter) fit(m snapshot.Message) snapshot.Message {
 	// A stream that ignores TTLs can still hold messages with a Nats-TTL header, for example as a mirror. But in an
 	// upload, the servers drop an expired message whatever the stream's settings are. So if the TTL is over, or nearly,
 	// rename the header.
-	if f.streamIgnoresTTL && m.expiresBefore(f.now.Add(ttlMargin)) {
+	if f.streamIgnoresTTL && expiresBefore(m, f.now.Add(ttlMargin)) {
 		f.expired++
 		m = withTTLHeaderRenamed(m)
 	}
@@ -175,7 +176,7 @@ func (f *messageFitter) notes() (notes []string) {
 
 // IsRestoredAs reports whether got is the same message as want, apart from the header changes that a restore may make:
 // removing the Nats-Stream-Source header, and renaming the Nats-TTL header.
-func IsRestoredAs(want, got Message) bool {
+func IsRestoredAs(want, got snapshot.Message) bool {
 	if want.Seq != got.Seq || want.Nanos != got.Nanos || want.Subject != got.Subject || !bytes.Equal(want.Data, got.Data) {
 		return false
 	}
@@ -186,7 +187,7 @@ func IsRestoredAs(want, got Message) bool {
 }
 
 // IsExpired reports whether the message is too old, at the given time, to stay in a stream with this configuration.
-func (m Message) IsExpired(config jsapi.StreamConfig, at time.Time) bool {
-	lifetime, expires := m.lifetime(config)
+func IsExpired(m snapshot.Message, config jsapi.StreamConfig, at time.Time) bool {
+	lifetime, expires := messageLifetime(m, config)
 	return expires && lifetime < at.Sub(time.Unix(0, m.Nanos))
 }

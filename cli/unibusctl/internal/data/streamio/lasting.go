@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/internal/backup/backuplogin"
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/snapshot"
 )
 
 // This file decides which uploaded messages a stream must still have after its handover. A missing message is excused
@@ -51,7 +52,7 @@ func (w *Writer) newMustKeepSet(began time.Time) *requiredMessages {
 // add records that the stream must keep m until it expires, so that a missing m can later be counted as lost. It skips
 // messages that may be removed for other reasons: message schedules, and messages that a consumer's acknowledgement may
 // have removed.
-func (r *requiredMessages) add(m Message) {
+func (r *requiredMessages) add(m snapshot.Message) {
 	mayHaveAcknowledged := func(c consumerProgress) bool {
 		return m.Seq <= c.delivered &&
 			matchesFilter(c.settings, m.Subject)
@@ -63,7 +64,7 @@ func (r *requiredMessages) add(m Message) {
 
 	// Group the messages by the time from the start of the upload until they expire, rounded down to expiryStep.
 	timeLeft := backuplogin.MaxSession // no upload outlasts its login
-	if lifetime, expires := m.lifetime(r.config); expires {
+	if lifetime, expires := messageLifetime(m, r.config); expires {
 		timeLeft = min(timeLeft, time.Unix(0, m.Nanos).Add(lifetime).Sub(r.expiryBase)).Truncate(expiryStep)
 	}
 	if timeLeft <= 0 {
@@ -77,7 +78,7 @@ func (r *requiredMessages) add(m Message) {
 }
 
 // collect adapts add for use as a callback that reads messages.
-func (r *requiredMessages) collect(m Message) error {
+func (r *requiredMessages) collect(m snapshot.Message) error {
 	r.add(m)
 	return nil
 }

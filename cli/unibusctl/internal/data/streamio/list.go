@@ -88,7 +88,7 @@ func (c *Client) List(ctx context.Context, endpoint string, deadline time.Time) 
 		}
 		merged = &latest
 		if isAwaitingLeader && len(latest.Missing) > 0 {
-			return ErrNoResponse // try again
+			return jsapi.ErrNoResponse // try again
 		}
 		return nil
 	})

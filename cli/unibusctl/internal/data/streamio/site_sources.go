@@ -31,7 +31,7 @@ func (p *SourcePosition) SetSite(site bus.Handle, atSite FoundOrigin, config jsa
 	// The position is saved in the Nats-Stream-Source header of the last copied message. A complete header also holds
 	// the origin's identity. That is of use only if the message doesn't expire during the restore.
 	words, _ := sourceWords(p.positionMsg.Header)
-	headerHasIdentity := len(words) == sourceHeaderWords && !p.positionMsg.IsExpired(config, time.Now().Add(positionMsgMargin))
+	headerHasIdentity := len(words) == sourceHeaderWords && !IsExpired(p.positionMsg, config, time.Now().Add(positionMsgMargin))
 
 	p.site = site
 

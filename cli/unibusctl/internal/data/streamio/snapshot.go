@@ -14,6 +14,7 @@ import (
 
 	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/snapshot"
 )
 
 // This file receives the snapshot of a stream.
@@ -54,12 +55,12 @@ type SnapshotStart struct {
 // Snapshot downloads a stream and calls each for every message, up to the one that was last when it began. It omits
 // messages that are removed before they are sent, and messages that the leader can't read. each may be slow.
 // streamBytes is the stream's approximate size.
-func (c *Client) Snapshot(ctx context.Context, name string, streamBytes int64, chunkBytes int, each func(Message) error) (SnapshotStart, error) {
+func (c *Client) Snapshot(ctx context.Context, name string, streamBytes int64, chunkBytes int, each func(snapshot.Message) error) (SnapshotStart, error) {
 	// Leave out the consumers, because one that doesn't respond would make the server abort the snapshot.
 	options := jsapi.Fields{"no_consumers": true, "window_size": WindowFor(streamBytes)}
 	progress := longwork.Counter{What: "stream " + name + ": read", Total: streamBytes}
 	return c.receiveSnapshot(ctx, name, chunkBytes, options, func(r io.Reader) error {
-		return readArchive(r, func(m Message) error {
+		return snapshot.ReadArchive(r, func(m snapshot.Message) error {
 			progress.Add(ctx, m.StoredBytes())
 			return each(m)
 		})
@@ -156,7 +157,7 @@ func (r *chunkReader) receive() error {
 	select {
 	case m = <-r.buffered:
 	case <-time.After(chunkTimeout):
-		return ErrNoResponse
+		return jsapi.ErrNoResponse
 	case <-r.ctx.Done():
 		return r.ctx.Err()
 	}
@@ -187,7 +188,7 @@ type SnapshotReader struct {
 	WithConsumers bool
 	// Entry gets the messages of a newer server's snapshot. It also gets the snapshot's files, as messages with sequence 0 and the
 	// file name as the subject.
-	Entry func(Message) error
+	Entry func(snapshot.Message) error
 	// Tar gets the snapshot of an older server: the files of the stream's directory.
 	Tar func(io.Reader) error
 }
@@ -207,10 +208,10 @@ func (c *Client) ForeignSnapshot(ctx context.Context, stream string, reader Snap
 
 	_, err := c.receiveSnapshot(ctx, stream, chunkBytes, options, func(compressed io.Reader) error {
 		r := bufio.NewReader(s2.NewReader(compressed))
-		if magic, _ := r.Peek(len(archiveMagic)); string(magic) != archiveMagic { // if Peek fails, the next read reports the error
+		if !snapshot.IsArchive(r) {
 			return reader.Tar(r)
 		}
-		return readEntries(r, func(e Message) error { return reader.Entry(e) })
+		return snapshot.ReadEntries(r, reader.Entry)
 	})
 	return err
 }

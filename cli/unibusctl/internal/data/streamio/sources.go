@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/snapshot"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -70,11 +71,11 @@ type SourcePosition struct {
 	// different messages up to Reached.
 	IsOriginUnverified bool
 
-	nameFilterTransform []string // the origin's name, filter and transform, as they appear in a sourceHeader
-	lastCopiedSeq       uint64   // the stream's last message from the origin
-	positionMsgSeq      uint64   // the last such message that isn't too large to keep its sourceHeader, or 0
-	positionMsg         Message  // only the time and header of the message at positionMsgSeq
-	hasRemovalsAfter    bool     // messages after lastCopiedSeq have been removed
+	nameFilterTransform []string         // the origin's name, filter and transform, as they appear in a sourceHeader
+	lastCopiedSeq       uint64           // the stream's last message from the origin
+	positionMsgSeq      uint64           // the last such message that isn't too large to keep its sourceHeader, or 0
+	positionMsg         snapshot.Message // only the time and header of the message at positionMsgSeq
+	hasRemovalsAfter    bool             // messages after lastCopiedSeq have been removed
 
 	site      bus.Handle // see SetSite
 	mayRepeat bool       // the site's messages up to Reached may be copied again
@@ -131,7 +132,7 @@ func (s Stream) FindSources(reported *SourcePositions, read ReadFunc) ([]SourceP
 
 	// Read all messages, and remember the last one from each source.
 	messagesAfter := make([]uint64, len(positions)) // for each source, how many messages follow its last one
-	err := read(func(m Message) error {
+	err := read(func(m snapshot.Message) error {
 		words, originSeq := sourceWords(m.Header)
 		for i := range positions {
 			messagesAfter[i]++
@@ -148,7 +149,7 @@ func (s Stream) FindSources(reported *SourcePositions, read ReadFunc) ([]SourceP
 			// that it would lose its header.
 			if s.keepsSourceHeader(m) {
 				p.positionMsgSeq = m.Seq
-				p.positionMsg = Message{Nanos: m.Nanos, Header: append(p.positionMsg.Header[:0], m.Header...)}
+				p.positionMsg = snapshot.Message{Nanos: m.Nanos, Header: append(p.positionMsg.Header[:0], m.Header...)}
 			}
 		}
 		return nil
@@ -177,13 +178,13 @@ func (s Stream) FindSources(reported *SourcePositions, read ReadFunc) ([]SourceP
 
 // keepsSourceHeader reports whether m fits within the servers' max_payload without losing its Nats-Stream-Source
 // header.
-func (s Stream) keepsSourceHeader(m Message) bool {
+func (s Stream) keepsSourceHeader(m snapshot.Message) bool {
 	return s.MaxPayload == 0 || m.Size() <= s.MaxPayload || WithoutSourceIdentity(m).Size() <= s.MaxPayload
 }
 
 // noteLostPosition adds a warning if m was meant to hold a source's position, but lost its header because it was too
 // large.
-func (w *Writer) noteLostPosition(m Message) {
+func (w *Writer) noteLostPosition(m snapshot.Message) {
 	for i := range w.Sources {
 		if p := &w.Sources[i]; p.positionMsgSeq == m.Seq && !bytes.Contains(m.Header, []byte(sourceHeader)) {
 			w.addNote("it may get messages of %s again, because its message %d is too large to hold that position", p.Name, m.Seq)
@@ -266,7 +267,7 @@ func (w *Writer) setSourceStarts() {
 			w.addNote("%s", warning)
 		}
 
-		if start := p.requiredStartSeq(p.positionMsg.IsExpired(w.Config, restoreDoneBy)); start > 0 {
+		if start := p.requiredStartSeq(IsExpired(p.positionMsg, w.Config, restoreDoneBy)); start > 0 {
 			configs[i] = jsapi.WithFields(p.Raw, jsapi.Fields{"opt_start_seq": start, "opt_start_time": nil})
 
 			// Override the stream's sources only if one has changed. This stores the slice itself, so the entries that
@@ -295,7 +296,7 @@ func (w *Writer) noteSourceStart(origin string, start uint64) {
 // The server resumes a source from that header in the source's last message (positionMsgSeq), so that message gets the
 // position at which to resume. If the header's identity doesn't match the origin, the server ignores the position and
 // starts over. Without an identity, it trusts the position.
-func withSourcePositions(m Message, positions []SourcePosition) Message {
+func withSourcePositions(m snapshot.Message, positions []SourcePosition) snapshot.Message {
 	if len(positions) == 0 {
 		return m
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/snapshot"
 )
 
 func TestWithPosition(t *testing.T) {
@@ -67,17 +68,17 @@ func TestSourceGoesOnWhereItWas(t *testing.T) {
 		"another, and all are gone": {told: 43, toldAt: 10, isOtherOrigin: true, wantStart: 1, wantsRepeatNote: true},
 	} {
 		w := testWriter(t, `,"sources":[{"name":"A"}]`+c.config)
-		carrier := Message{Seq: c.carrier, Header: []byte("NATS/1.0" + sourceHeader + cmp.Or(c.header, "A 40 > > a id") + "\r\n\r\n")}
+		carrier := snapshot.Message{Seq: c.carrier, Header: []byte("NATS/1.0" + sourceHeader + cmp.Or(c.header, "A 40 > > a id") + "\r\n\r\n")}
 		var told *SourcePositions
 		if c.told > 0 {
 			told = &SourcePositions{c.toldAt, []jsapi.OriginPosition{{Name: "B", Seq: 1}, {Name: "A", Seq: c.told}}}
 		}
-		w.Sources, _ = w.FindSources(told, func(each func(Message) error) error {
+		w.Sources, _ = w.FindSources(told, func(each func(snapshot.Message) error) error {
 			if c.carrier > 0 {
 				_ = each(carrier)
 			}
 			for n := range c.later {
-				_ = each(Message{Seq: c.carrier + 1 + n})
+				_ = each(snapshot.Message{Seq: c.carrier + 1 + n})
 			}
 			return nil
 		})
@@ -98,12 +99,12 @@ func TestSourceGoesOnWhereItWas(t *testing.T) {
 
 // The position of a source goes into an earlier message, or into the settings, if its last message is too large for its header.
 func TestLargeMessageCarriesNoPosition(t *testing.T) {
-	small := Message{Seq: 9, Header: []byte("NATS/1.0" + sourceHeader + "A 39 > > a id\r\n\r\n")}
-	large := Message{Seq: 10, Header: []byte("NATS/1.0" + sourceHeader + "A 40 > > a id\r\n\r\n"), Data: make([]byte, 90)}
-	for want, messages := range map[string][]Message{"carrier 9, reached 40, start 0": {small, large}, "carrier 0, reached 40, start 41": {large}} {
+	small := snapshot.Message{Seq: 9, Header: []byte("NATS/1.0" + sourceHeader + "A 39 > > a id\r\n\r\n")}
+	large := snapshot.Message{Seq: 10, Header: []byte("NATS/1.0" + sourceHeader + "A 40 > > a id\r\n\r\n"), Data: make([]byte, 90)}
+	for want, messages := range map[string][]snapshot.Message{"carrier 9, reached 40, start 0": {small, large}, "carrier 0, reached 40, start 41": {large}} {
 		w := testWriter(t, `,"sources":[{"name":"A"}]`)
 		w.MaxPayload = 100
-		w.Sources, _ = w.FindSources(nil, func(each func(Message) error) error {
+		w.Sources, _ = w.FindSources(nil, func(each func(snapshot.Message) error) error {
 			for _, m := range messages {
 				_ = each(m)
 			}

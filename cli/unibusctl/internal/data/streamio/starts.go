@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus/wire/wildcard"
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/snapshot"
 )
 
 // This file decides where the consumers of a restored stream resume.
@@ -37,7 +38,7 @@ func searchStarts(original *Stream, read ReadFunc) ([]*startSearch, error) {
 		return searches, nil
 	}
 
-	return searches, read(func(m Message) error {
+	return searches, read(func(m snapshot.Message) error {
 		for _, s := range needMessages {
 			s.add(m)
 		}
@@ -54,7 +55,7 @@ type startSearch struct {
 	previousSeq            uint64      // the last message seen so far
 	delivered              SequenceSet // messages that match the consumer's filter, up to its last delivery
 	lastSeqBeforeStartTime uint64
-	lastBeforeCreation     Message           // without its contents
+	lastBeforeCreation     snapshot.Message  // without its contents
 	preexisting            SequenceSet       // messages that match the filter and are older than the consumer
 	lastBySubject          map[string]uint64 // the last preexisting message of each subject; nil if not needed, or if there are too many
 }
@@ -110,7 +111,7 @@ func matchesFilter(c jsapi.ConsumerConfig, subject string) bool {
 
 // add feeds the stream's next message to the search for where a consumer started. The search collects the messages that
 // are older than the consumer, and those that were delivered to it.
-func (s *startSearch) add(m Message) {
+func (s *startSearch) add(m snapshot.Message) {
 	storedAt := time.Unix(0, m.Nanos)
 	// Track the last message before the consumer's start time, and the last before its creation. Timestamps may go
 	// backwards after a leader change, so each marker must stop for good at the first message that is too new. With the
@@ -122,7 +123,7 @@ func (s *startSearch) add(m Message) {
 	isPreexisting := storedAt.Before(s.Created) && s.lastBeforeCreation.Seq == s.previousSeq
 	s.previousSeq = m.Seq
 	if isPreexisting {
-		s.lastBeforeCreation = Message{Seq: m.Seq, Nanos: m.Nanos}
+		s.lastBeforeCreation = snapshot.Message{Seq: m.Seq, Nanos: m.Nanos}
 	}
 
 	// Of the messages that match the consumer's filter, record those that were delivered to it, and those that are

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/snapshot"
 )
 
 // The stream has the messages 1 to 10, on the subjects a, b, a, c, c, a, b, c, a, b, stored at the seconds 1 to 10. Each consumer was made
@@ -73,7 +74,7 @@ func TestConsumersBeginWhereTheyBegan(t *testing.T) {
 		search := newStartSearch(consumer, of)
 		for i, subject := range "abaccabcab" {
 			if search.needsMessages() {
-				search.add(Message{Subject: string(subject), Seq: uint64(i + 1), Nanos: at(float64(i + 1)).UnixNano()})
+				search.add(snapshot.Message{Subject: string(subject), Seq: uint64(i + 1), Nanos: at(float64(i + 1)).UnixNano()})
 			}
 		}
 		state, doubt := search.deriveState()

@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/snapshot"
 )
 
 // This file implements the requests that concern a single stream.
@@ -64,7 +65,7 @@ func (c *Client) Subjects(ctx context.Context, name string) (subjects []string, 
 
 // Message fetches the message that request selects from the named stream, using STREAM.MSG.GET. The bool is false if
 // there is no such message.
-func (c *Client) Message(ctx context.Context, name string, request jsapi.Fields) (Message, bool, error) {
+func (c *Client) Message(ctx context.Context, name string, request jsapi.Fields) (snapshot.Message, bool, error) {
 	var response struct {
 		Message struct {
 			Subject string    `json:"subject"`
@@ -77,14 +78,14 @@ func (c *Client) Message(ctx context.Context, name string, request jsapi.Fields)
 
 	err := c.Query(ctx, "STREAM.MSG.GET."+name, request, &response)
 	if jsapi.HasErrCode(err, jsapi.CodeMessageNotFound) {
-		return Message{}, false, nil
+		return snapshot.Message{}, false, nil
 	}
 	if err == nil {
 		longwork.Advance(ctx) // counts as progress, which restarts the stall timeout in ctx
 	}
 
 	m := response.Message
-	return Message{Subject: m.Subject, Nanos: m.Time.UnixNano(), Seq: m.Seq, Header: m.Header, Data: m.Data}, err == nil, err
+	return snapshot.Message{Subject: m.Subject, Nanos: m.Time.UnixNano(), Seq: m.Seq, Header: m.Header, Data: m.Data}, err == nil, err
 }
 
 // IsEmpty reports whether a stream that appears in the account's list has never had a message. That includes the
@@ -93,12 +94,12 @@ func (c *Client) Message(ctx context.Context, name string, request jsapi.Fields)
 func (c *Client) IsEmpty(ctx context.Context, name string, gracePeriod time.Duration) (isEmpty bool, err error) {
 	graceEnd := time.Now().Add(gracePeriod)
 	err = Retry(ctx, LeaderTimeout+gracePeriod, func() error {
-		// Returning ErrNoResponse or ErrNoLeader causes another attempt.
+		// Returning jsapi.ErrNoResponse or ErrNoLeader causes another attempt.
 		var info jsapi.StreamInfo
 		err := c.Call(ctx, "STREAM.INFO."+name, nil, &info)
 		switch isAbsent := jsapi.HasErrCode(err, jsapi.CodeStreamNotFound); {
 		case isAbsent && time.Now().Before(graceEnd):
-			return ErrNoResponse
+			return jsapi.ErrNoResponse
 		case isAbsent:
 			isEmpty = true
 			return nil
@@ -143,7 +144,7 @@ func ParseStreamName(name string) (string, error) {
 }
 
 // NextMessage returns a stream's first message at or after seq. The bool is false if there is none.
-func (c *Client) NextMessage(ctx context.Context, name string, seq uint64) (Message, bool, error) {
+func (c *Client) NextMessage(ctx context.Context, name string, seq uint64) (snapshot.Message, bool, error) {
 	return c.Message(ctx, name, jsapi.Fields{"seq": seq, "next_by_subj": ">"})
 }
 

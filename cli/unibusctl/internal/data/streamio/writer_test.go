@@ -85,8 +85,8 @@ func TestFailedUploadRemovesOnlyItsOwn(t *testing.T) {
 		"only a name":             {err: jsapi.NewError(404, jsapi.CodeStreamNotFound, ""), isWhole: true, want: true},
 		"empty":                   {leader: "n1", want: true},
 		"a part":                  {leader: "n1", mark: "1", lastSeq: 4, want: true},
-		"its node died meanwhile": {err: ErrNoResponse, want: true},
-		"its node died after it":  {err: ErrNoResponse, isWhole: true},
+		"its node died meanwhile": {err: jsapi.ErrNoResponse, want: true},
+		"its node died after it":  {err: jsapi.ErrNoResponse, isWhole: true},
 		"without a leader":        {isWhole: true},
 		"with a later message":    {leader: "n1", mark: "1", lastSeq: 11, isWhole: true},
 		"a program's":             {leader: "n1", lastSeq: 4},
@@ -95,20 +95,6 @@ func TestFailedUploadRemovesOnlyItsOwn(t *testing.T) {
 		info.Cluster.Leader, info.State.LastSeq, info.Config.Metadata = c.leader, c.lastSeq, map[string]string{"mark": c.mark}
 		if got := testWriter(t, "").hasOnlyUploadedMessages(info, c.err, c.isWhole); got != c.want {
 			t.Errorf("%s: %t", name, got)
-		}
-	}
-}
-
-func TestWindowFillsTheLinkAndNoQueue(t *testing.T) {
-	const distance = 100 * time.Millisecond
-	// The keys are the times for which one chunk occupies the link or the disk.
-	for perChunk, want := range map[time.Duration][2]int{time.Millisecond: {64, 64}, 25 * time.Millisecond: {4, 15}, 2 * time.Second: {1, 1}} {
-		size := windowSize{4, distance}
-		for range 200 {
-			size.adapt(max(distance, time.Duration(size.chunks)*perChunk))
-		}
-		if size.chunks < want[0] || size.chunks > want[1] {
-			t.Errorf("%s for each: %d chunks, want %d", perChunk, size.chunks, want)
 		}
 	}
 }

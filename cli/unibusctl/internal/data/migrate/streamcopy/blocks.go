@@ -16,8 +16,8 @@ import (
 
 	"github.com/minio/highwayhash"
 
-	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/snapshot"
 )
 
 // This file reads the snapshots of nats-server before 2.15, which are tar archives of a stream's directory.
@@ -64,7 +64,7 @@ func forEachFile(r io.Reader, each func(name string, content io.Reader) error) e
 
 // readBlocks calls each for every message in r, a tar snapshot of the named stream. That includes some deleted
 // messages, which the caller must filter out.
-func readBlocks(r io.Reader, stream string, each func(streamio.Message) error) error {
+func readBlocks(r io.Reader, stream string, each func(snapshot.Message) error) error {
 	return forEachFile(r, func(name string, content io.Reader) error {
 		index, isBlock := strings.CutSuffix(path.Base(name), ".blk")
 		if !isBlock || path.Dir(name) != "msgs" {
@@ -93,7 +93,7 @@ func readBlocks(r io.Reader, stream string, each func(streamio.Message) error) e
 
 // readRecord reads the next record from one of nats-server's message block files, and verifies its checksum. If the
 // record is not a message, the result has sequence 0. It returns io.EOF only between records.
-func readRecord(r io.Reader, checksum hash.Hash64) (m streamio.Message, err error) {
+func readRecord(r io.Reader, checksum hash.Hash64) (m snapshot.Message, err error) {
 	// The head has the record length (4 bytes), sequence (8), timestamp (8) and subject length (2).
 	var head [recordHeadBytes]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
@@ -140,7 +140,7 @@ func readRecord(r io.Reader, checksum hash.Hash64) (m streamio.Message, err erro
 		return m, errDamagedRecord
 	}
 
-	return streamio.Message{
+	return snapshot.Message{
 		Subject: string(subject), Seq: seq, Nanos: int64(le.Uint64(head[12:])), Header: content[:headerBytes], Data: content[headerBytes:],
 	}, nil
 }

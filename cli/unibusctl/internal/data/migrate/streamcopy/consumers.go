@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/snapshot"
 )
 
 // This file decides where the consumers of a copy resume.
@@ -52,7 +53,7 @@ func (j *job) readExactStates(ctx context.Context, r *reader) map[string]jsapi.C
 	_ = r.client.ForeignSnapshot(ctx, j.name(), streamio.SnapshotReader{
 		IsOld: r.version < versionSnapshotsMessages, WithConsumers: true,
 		Tar: func(files io.Reader) error { return readConsumerFiles(files, states) },
-		Entry: func(m streamio.Message) error {
+		Entry: func(m snapshot.Message) error {
 			// Files have sequence 0, and their name as the subject. They come before the messages, which aren't needed.
 			if m.Seq > 0 {
 				return errStopReading

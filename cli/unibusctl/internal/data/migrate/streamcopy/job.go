@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/snapshot"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/wording"
 )
@@ -51,7 +52,7 @@ type job struct {
 	writer               *streamio.Writer
 	isReusableByFinalRun bool // becomes record.CanBeFinal
 	sentCount            uint64
-	lastSent             streamio.Message
+	lastSent             snapshot.Message
 	reportedBytes        int64
 	mustReadOneByOne     bool
 	took                 copyTime
@@ -307,7 +308,7 @@ func (j *job) transfer(ctx context.Context) error {
 	// Upload and verify. Even a failed upload can leave the stream listed in unibus without any replica, so note that
 	// first.
 	j.isListedWithoutReplica = true
-	if err := j.writer.Upload(ctx, func(add func(streamio.Message) error) error { return j.send(ctx, oldReader, add) }); err != nil {
+	if err := j.writer.Upload(ctx, func(add func(snapshot.Message) error) error { return j.send(ctx, oldReader, add) }); err != nil {
 		return err
 	}
 	storedCount, isSame, err := j.writer.ReadBack(ctx)
@@ -322,11 +323,11 @@ func (j *job) transfer(ctx context.Context) error {
 
 // send passes each message of the old stream to add, and reports the progress. It returns nil only if all messages were
 // sent.
-func (j *job) send(ctx context.Context, r *reader, add func(streamio.Message) error) error {
+func (j *job) send(ctx context.Context, r *reader, add func(snapshot.Message) error) error {
 	j.sentCount = 0
 	var unreportedBytes int64
 	var uploadErr error
-	err := r.read(ctx, func(m streamio.Message) error {
+	err := r.read(ctx, func(m snapshot.Message) error {
 		j.sentCount++
 		j.lastSent = m
 		if unreportedBytes += m.StoredBytes(); unreportedBytes >= progressBytes {

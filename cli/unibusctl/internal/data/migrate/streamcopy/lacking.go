@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/internal/natsd/snapshot"
 	"unibus.internal/internal/wording"
 )
 
@@ -18,7 +19,7 @@ const clockTolerance = time.Minute
 // longer has.
 type missingMessages struct {
 	streamPair
-	lastBeforeCopyStart *streamio.Message // the last old message before the copy's first, if there is one
+	lastBeforeCopyStart *snapshot.Message // the last old message before the copy's first, if there is one
 }
 
 func (m missingMessages) storedSinceCopy() uint64 {
@@ -63,7 +64,7 @@ func (m missingMessages) likelyCause() string {
 		// No message is missing from the front of the stream. That rules out the limits below, which remove the oldest
 		// first.
 		return ""
-	case m.lastBeforeCopyStart.IsExpired(copyConfig, m.unibus.Now.Add(clockTolerance)):
+	case streamio.IsExpired(*m.lastBeforeCopyStart, copyConfig, m.unibus.Now.Add(clockTolerance)):
 		return "their age"
 	case copyConfig.MaxMsgs > 0 && int64(copyState.Messages) >= copyConfig.MaxMsgs:
 		return "max_msgs"
@@ -122,7 +123,7 @@ func (s Sides) compareMessages(ctx context.Context, c *Comparison, p streamPair)
 
 // findLastOldMessageBefore returns the old stream's last message with a sequence below end, or nil if there is none. It
 // uses a binary search, because the servers can only find the next message at or after a sequence.
-func (s Sides) findLastOldMessageBefore(ctx context.Context, old *streamInfo, end uint64) (last *streamio.Message, err error) {
+func (s Sides) findLastOldMessageBefore(ctx context.Context, old *streamInfo, end uint64) (last *snapshot.Message, err error) {
 	for from, to := max(old.State.FirstSeq, 1), min(end, old.State.LastSeq+1); from < to; {
 		middle := from + (to-from)/2
 		m, isFound, err := s.Old.NextMessage(ctx, old.name(), middle)

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/snapshot"
 )
 
 // The old stream has the messages 1 to 10, which are an hour old. A setting excuses only what it can have removed.
@@ -34,7 +34,7 @@ func TestWhatExplainsLackingMessages(t *testing.T) {
 		s.unibus.State = jsapi.StreamState{Messages: c.messages, Bytes: 500, FirstSeq: c.first, LastSeq: c.last}
 		s.unibus.consumers[0].Delivered.Consumer += c.deliveries
 		if c.first > 1 {
-			s.lastBeforeCopyStart = &streamio.Message{Nanos: copyCreated.Add(-time.Hour).UnixNano()}
+			s.lastBeforeCopyStart = &snapshot.Message{Nanos: copyCreated.Add(-time.Hour).UnixNano()}
 		}
 		if got := fmt.Sprint(s.minCount(), " ", s.likelyCause()); got != c.want || s.isCopyComplete() != (name == "unchanged") {
 			t.Errorf("%s: %q, want %q", name, got, c.want)

@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/snapshot"
 )
 
 // This file reads the messages of a stream in the old cluster. It doesn't create a consumer there, because that would
@@ -84,12 +85,12 @@ func newReader(ctx context.Context, c *streamio.Client, s *streamInfo) (*reader,
 }
 
 func (r *reader) readFunc(ctx context.Context) streamio.ReadFunc {
-	return func(each func(streamio.Message) error) error { return r.read(ctx, each) }
+	return func(each func(snapshot.Message) error) error { return r.read(ctx, each) }
 }
 
 // read calls each for every message, in order. If the snapshot fails, the remaining messages are requested one by one.
 // Those requests may work on a server that rejects snapshots, and don't depend on the server's file format.
-func (r *reader) read(ctx context.Context, each func(streamio.Message) error) error {
+func (r *reader) read(ctx context.Context, each func(snapshot.Message) error) error {
 	state := r.stream.State
 	if state.Messages == 0 {
 		return nil
@@ -98,7 +99,7 @@ func (r *reader) read(ctx context.Context, each func(streamio.Message) error) er
 	// accept skips messages that were already passed on, or that were stored after the stream's state was fetched.
 	nextSeq := max(state.FirstSeq, 1)
 	var callbackErr error
-	accept := func(m streamio.Message) error {
+	accept := func(m snapshot.Message) error {
 		if m.Seq < nextSeq || m.Seq > state.LastSeq {
 			return nil
 		}
@@ -120,7 +121,7 @@ func (r *reader) read(ctx context.Context, each func(streamio.Message) error) er
 }
 
 // readSnapshot takes a snapshot of the old stream, and calls each for the messages in it.
-func (r *reader) readSnapshot(ctx context.Context, each func(streamio.Message) error) error {
+func (r *reader) readSnapshot(ctx context.Context, each func(snapshot.Message) error) error {
 	name := r.stream.name()
 	return r.client.ForeignSnapshot(ctx, name, streamio.SnapshotReader{
 		IsOld: r.version < versionSnapshotsMessages,
@@ -131,7 +132,7 @@ func (r *reader) readSnapshot(ctx context.Context, each func(streamio.Message) e
 			if err != nil {
 				return err
 			}
-			return readBlocks(files, name, func(m streamio.Message) error {
+			return readBlocks(files, name, func(m snapshot.Message) error {
 				if _, isDeleted := slices.BinarySearch(deleted, m.Seq); isDeleted {
 					return nil
 				}
@@ -166,9 +167,9 @@ func (r *reader) listDeleted(ctx context.Context) ([]uint64, error) {
 
 // readOneByOne calls each for the stream's messages from nextSeq on, in order. It fetches them with batches of parallel
 // requests, each of which asks for the first message at or after one sequence.
-func (r *reader) readOneByOne(ctx context.Context, nextSeq uint64, each func(streamio.Message) error) error {
+func (r *reader) readOneByOne(ctx context.Context, nextSeq uint64, each func(snapshot.Message) error) error {
 	type response struct {
-		message streamio.Message
+		message snapshot.Message
 		isFound bool
 		err     error
 	}

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/internal/natsd/snapshot"
 )
 
 // This file tells the messages that the old server writes by itself from those that applications publish. The server
@@ -20,7 +20,7 @@ func isServerSubject(subject string) bool {
 }
 
 // isServerMessage reports whether m is an advisory, the marker of an expired key, or the message of a schedule.
-func isServerMessage(m streamio.Message) bool {
+func isServerMessage(m snapshot.Message) bool {
 	isMarker := bytes.Contains(m.Header, []byte("\r\nNats-Marker-Reason: MaxAge\r\n"))
 	isScheduled := bytes.Contains(m.Header, []byte("\r\nNats-Scheduler:")) && bytes.Contains(m.Header, []byte("\r\nNats-Schedule-Next:"))
 	return isServerSubject(m.Subject) || isMarker || isScheduled
@@ -54,7 +54,7 @@ func (s Sides) hasOnlyServerWrites(ctx context.Context, old *streamInfo, nextSeq
 	if err != nil {
 		return false
 	}
-	err = r.readOneByOne(ctx, nextSeq, func(m streamio.Message) error {
+	err = r.readOneByOne(ctx, nextSeq, func(m snapshot.Message) error {
 		if m.Seq != nextSeq || !isServerMessage(m) { // a gap counts too, because the missing message may have been an application's
 			return errApplicationMessage
 		}

@@ -16,9 +16,9 @@ import (
 
 	"github.com/minio/highwayhash"
 
-	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/internal/account/applimit"
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/snapshot"
 )
 
 var (
@@ -168,8 +168,8 @@ func tarOf(name string, content []byte) *bytes.Buffer {
 func TestReadBlocks(t *testing.T) {
 	block := slices.Concat(
 		blockRecord(1, "a", "", "one"), blockRecord(2|1<<63, "a", "", "xxx"), blockRecord(1|1<<62, "", "", ""), blockRecord(3, "b", "H", "three"))
-	read := func(snapshot *bytes.Buffer) (got string, err error) {
-		err = readBlocks(snapshot, "S", func(m streamio.Message) error {
+	read := func(archive *bytes.Buffer) (got string, err error) {
+		err = readBlocks(archive, "S", func(m snapshot.Message) error {
 			got += fmt.Sprintf("%d %d %s %s %s;", m.Seq, m.Nanos, m.Subject, m.Header, m.Data)
 			return nil
 		})
@@ -178,13 +178,13 @@ func TestReadBlocks(t *testing.T) {
 	if got, err := read(tarOf("msgs/1.blk", block)); err != nil || got != "1 77 a  one;3 77 b H three;" {
 		t.Errorf("%q, %v", got, err)
 	}
-	for name, snapshot := range map[string]*bytes.Buffer{
+	for name, archive := range map[string]*bytes.Buffer{
 		"a changed byte": tarOf("msgs/1.blk", bytes.Replace(block, []byte("three"), []byte("threw"), 1)),
 		"a cut record":   tarOf("msgs/1.blk", block[:len(block)-3]),
 		"a cut snapshot": bytes.NewBuffer(tarOf("msgs/1.blk", block).Bytes()[:512+len(blockRecord(1, "a", "", "one"))]),
 		"an error":       tarOf("errors.txt", []byte("no block")),
 	} {
-		if got, err := read(snapshot); err == nil {
+		if got, err := read(archive); err == nil {
 			t.Errorf("%s gives %q", name, got)
 		}
 	}
@@ -193,7 +193,7 @@ func TestReadBlocks(t *testing.T) {
 func FuzzReadBlocks(f *testing.F) {
 	f.Add(blockRecord(3, "b", "H", "three"))
 	f.Fuzz(func(_ *testing.T, block []byte) {
-		_ = readBlocks(tarOf("msgs/1.blk", block), "S", func(streamio.Message) error { return nil })
+		_ = readBlocks(tarOf("msgs/1.blk", block), "S", func(snapshot.Message) error { return nil })
 	})
 }
 
