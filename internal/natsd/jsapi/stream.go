@@ -14,7 +14,7 @@ type StreamConfig struct {
 	Storage           string            `json:"storage"`
 	PersistMode       string            `json:"persist_mode"`
 	Replicas          int               `json:"num_replicas"`
-	Placement         *Placement        `json:"placement"`
+	Placement         *json.RawMessage  `json:"placement"`
 	Mirror            *Origin           `json:"mirror"`
 	Sources           []Origin          `json:"sources"`
 	AllowSchedules    bool              `json:"allow_msg_schedules"`
@@ -27,12 +27,6 @@ type StreamConfig struct {
 
 	// Raw has all settings exactly as the server sent them. Send Raw back to the server, so that no setting is lost.
 	Raw json.RawMessage `json:"-"`
-}
-
-// Placement ties a stream to some servers.
-type Placement struct {
-	Cluster string   `json:"cluster"`
-	Tags    []string `json:"tags"`
 }
 
 // ConsumerLimits are both the limits and the defaults of a stream's consumers.
@@ -69,6 +63,18 @@ func (c StreamConfig) Follows(name string) bool {
 
 // IsSelfDriven reports whether the server itself adds messages to the stream, from a mirror, a source or a schedule.
 func (c StreamConfig) IsSelfDriven() bool { return len(c.Origins()) > 0 || c.AllowSchedules }
+
+// IsPlaced reports whether the stream is tied to a cluster, or to servers with certain tags.
+func (c StreamConfig) IsPlaced() bool {
+	var placement struct {
+		Cluster string   `json:"cluster"`
+		Tags    []string `json:"tags"`
+	}
+	if c.Placement == nil || json.Unmarshal(*c.Placement, &placement) != nil {
+		return false
+	}
+	return placement.Cluster != "" || len(placement.Tags) > 0
+}
 
 // IsInMemory reports whether the stream has no files.
 func (c StreamConfig) IsInMemory() bool { return c.Storage == "memory" }

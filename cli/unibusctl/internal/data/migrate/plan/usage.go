@@ -186,7 +186,7 @@ func (p *planner) reportStreamChanges(a *Account) {
 			})
 		}
 
-		if placement := s.Config.Placement; placement != nil && (placement.Cluster != "" || len(placement.Tags) > 0) {
+		if s.Config.IsPlaced() {
 			p.addFinding(Finding{
 				Kind: CannotMove, Who: who, What: "A stream's placement does not move: the nodes have no tags, and their cluster has another name.",
 				Instead: "The copy drops it. If a program creates or updates the stream, remove it there too.",
