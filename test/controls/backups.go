@@ -119,7 +119,7 @@ var backupControls = []Control{
 	},
 	{
 		"backup-replaced", "a key that is written during a backup has no value after the restore",
-		[]Edit{{"cli/unibusctl/internal/data/backup/account_save.go", "err = c.addReplacements(ctx, snapshot.State.LastSeq)", ""}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/account_save.go", "err = c.addReplacements(ctx, start.State.LastSeq)", ""}},
 		[]Test{{Dir: "test/accounts", Name: "TestBackupAmidWrites", WantMessage: "keys, want 180"}},
 	},
 	{
