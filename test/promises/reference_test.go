@@ -107,7 +107,7 @@ func TestFieldsAreDocumented(t *testing.T) {
 		"access/accounts.go", "access/member.go", "access/queues.go", "access/reusable_invites.go",
 		"data/backup/account_part.go", "data/backup/scheduled.go", "data/streamio/",
 		"access/installations.go", "access/workloads.go", "data/migrate/oldconf/", "data/migrate/streamcopy/ledger.go",
-		"grantcheck/streams.go", "ops/compare/app_info.go", "ops/compare/app_losses.go", "ops/rollout/balance.go", "ops/survivor/streams.go", // responses of servers and nodes
+		"grantcheck/streams.go", "ops/compare/app_info.go", "ops/compare/app_losses.go", "ops/balance/balance.go", "ops/survivor/streams.go", // responses of servers and nodes
 		"proxy/protocol.go", "proxy/replicas.go", "proxy/credential.go", "streamclient/client.go", // NATS, and the claims of a token
 		"ops/applied/items.go", "ops/applied/record.go", "ops/deploy/level.go", "cmd/setupcmd/recovery_restore_steps.go", // stored on nodes, in programs, between runs
 		"ops/operation/unfinished.go", "data/migrate/streamcopy/shared.go", "data/migrate/streamcopy/downtime.go",

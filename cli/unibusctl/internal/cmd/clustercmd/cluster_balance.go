@@ -9,7 +9,7 @@ import (
 
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/ops/balance"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
@@ -50,12 +50,12 @@ func runClusterBalance(ctx context.Context, a *cmdutil.App, busSeed string, dryR
 
 	ctx, cancel := a.WithTimeout(ctx, balanceTimeout)
 	defer cancel()
-	result, balanceErr := rollout.Balance(ctx, &a.Console, reach, busSeed, dryRun)
+	result, balanceErr := balance.Run(ctx, &a.Console, reach, busSeed, dryRun)
 	if len(result.Nodes) == 0 {
 		return balanceErr
 	}
 
-	err = term.PrintRows(&a.Console, result, result.Nodes, table.Row{"node", "led before", "leads after"}, func(n rollout.NodeLeads) table.Row {
+	err = term.PrintRows(&a.Console, result, result.Nodes, table.Row{"node", "led before", "leads after"}, func(n balance.NodeLeads) table.Row {
 		return table.Row{n.Node, n.Before, n.After}
 	})
 	switch {

@@ -1,4 +1,5 @@
-package rollout
+// Package balance spreads the leaders of streams evenly over the nodes, for `cluster balance`.
+package balance
 
 import (
 	"cmp"
@@ -32,8 +33,8 @@ const (
 	leaderPollTimeout = time.Second
 )
 
-// Balanced is the result of [Balance].
-type Balanced struct {
+// Result is the result of [Balance].
+type Result struct {
 	Nodes  []NodeLeads `json:"nodes"`
 	Moves  int         `json:"moves"`
 	DryRun bool        `json:"dry_run"`
@@ -46,19 +47,19 @@ type NodeLeads struct {
 	After  int    `json:"after"`
 }
 
-// Balance spreads the stream leaders of all NATS accounts evenly over the nodes, after asking for confirmation. It
+// Run spreads the stream leaders of all NATS accounts evenly over the nodes, after asking for confirmation. It
 // fails if a node is down. If some leaders don't move, it returns the result along with an error. busSeed is the seed
 // file of the key for the account that holds the rooms.
-func Balance(ctx context.Context, c dialog.Console, reach nodes.Reach, busSeed string, dryRun bool) (Balanced, error) {
+func Run(ctx context.Context, c dialog.Console, reach nodes.Reach, busSeed string, dryRun bool) (Result, error) {
 	ops, err := reach.DialOps(ctx)
 	if err != nil {
-		return Balanced{}, err
+		return Result{}, err
 	}
 	defer ops.Close()
 
 	nodeNames, err := stream.Peers(ctx, ops)
 	if err != nil {
-		return Balanced{}, err
+		return Result{}, err
 	}
 	slices.Sort(nodeNames)
 
@@ -66,7 +67,7 @@ func Balance(ctx context.Context, c dialog.Console, reach nodes.Reach, busSeed s
 	// leave their results in the following variables. A failed move goes into moveErr instead of being returned, so
 	// that the caller still gets the result.
 	var streams []*ledStream
-	result := Balanced{DryRun: dryRun}
+	result := Result{DryRun: dryRun}
 	var moveErr error
 	planMoves := func(ctx context.Context) (plan operation.Plan, err error) {
 		if streams, err = listLeaders(ctx, sys.AppSurvey{Conn: ops, Nodes: nodeNames}); err != nil {
@@ -94,7 +95,7 @@ func Balance(ctx context.Context, c dialog.Console, reach nodes.Reach, busSeed s
 	}
 	// Leaders also move on their own, so the operation isn't recorded in the audit log.
 	if err := operation.Run(ctx, c, operation.Operation{OnlyPlans: dryRun, Plan: planMoves}); err != nil {
-		return Balanced{}, err
+		return Result{}, err
 	}
 
 	// Report each node's number of leaders before and after. A stream that didn't move has had its target reset.
