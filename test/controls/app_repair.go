@@ -9,7 +9,7 @@ var appRepairControls = []Control{
 	},
 	{
 		"app-only-copy", "a rollout may stop the node that has the only complete copy of a stream",
-		[]Edit{{ctlDir + "/internal/ops/rollout/sole_copies.go", "if g.IgnoresIncomplete {", "if true {"}},
+		[]Edit{{ctlDir + "/internal/ops/gate/sole_copies.go", "if g.IgnoresIncomplete {", "if true {"}},
 		[]Test{{Dir: accountsDir, Name: "TestRepairOfTwoIncompleteReplicas", WantMessage: "Code:0}, want exit 3"}},
 	},
 	{
@@ -45,21 +45,21 @@ var appRepairControls = []Control{
 	{
 		"app-gate-progress", "a replica that does not advance counts as being copied",
 		[]Edit{{"internal/natsd/copyprogress/progress.go", "return lastSeq > previous.lastSeq", "return true"}},
-		[]Test{{Dir: ctlDir + "/internal/ops/rollout", Name: "TestGateWaitsForAccounts"}},
+		[]Test{{Dir: ctlDir + "/internal/ops/gate", Name: "TestGateWaitsForAccounts"}},
 	},
 	{
 		"app-gate-deadline", "a program that keeps writing, or scales its streams again and again, blocks a rollout",
-		[]Edit{{ctlDir + "/internal/ops/rollout/copy_wait.go", "hasProgressed = hasProgressed || r.lastSeq <= targetSeq", "hasProgressed = r.lastSeq+targetSeq > 0"}},
-		[]Test{{Dir: ctlDir + "/internal/ops/rollout", Name: "TestGateWaitsForAccounts"}},
+		[]Edit{{ctlDir + "/internal/ops/gate/copy_wait.go", "hasProgressed = hasProgressed || r.lastSeq <= targetSeq", "hasProgressed = r.lastSeq+targetSeq > 0"}},
+		[]Test{{Dir: ctlDir + "/internal/ops/gate", Name: "TestGateWaitsForAccounts"}},
 	},
 	{
 		"app-gate-copy", "the gate opens over a copy that only needs more time",
-		[]Edit{{ctlDir + "/internal/ops/rollout/gate_accounts.go", " && !w.isAnyBelowTarget(lagging):", ":"}},
-		[]Test{{Dir: ctlDir + "/internal/ops/rollout", Name: "TestGateWaitsForAccounts"}},
+		[]Edit{{ctlDir + "/internal/ops/gate/accounts_wait.go", " && !w.isAnyBelowTarget(lagging):", ":"}},
+		[]Test{{Dir: ctlDir + "/internal/ops/gate", Name: "TestGateWaitsForAccounts"}},
 	},
 	{
 		"app-gate-strict", "a node is given up while a stream has no other current replica",
-		[]Edit{{ctlDir + "/internal/ops/rollout/gate_accounts.go", "case w.isStrict:", ""}},
-		[]Test{{Dir: ctlDir + "/internal/ops/rollout", Name: "TestGateWaitsForAccounts"}},
+		[]Edit{{ctlDir + "/internal/ops/gate/accounts_wait.go", "case w.isStrict:", ""}},
+		[]Test{{Dir: ctlDir + "/internal/ops/gate", Name: "TestGateWaitsForAccounts"}},
 	},
 }

@@ -51,8 +51,8 @@ var doubtControls = []Control{
 	},
 	{
 		"empty-start-gate", "the next node restarts while a new one may lack messages",
-		[]Edit{{ctlDir + "/internal/ops/rollout/gate_suspect.go", "case n.Doubts.Waits, isStrict:", "case isStrict:"}},
-		[]Test{{Dir: ctlDir + "/internal/ops/rollout", Name: "TestGateWaitsForAnEmptyStart"}},
+		[]Edit{{ctlDir + "/internal/ops/gate/suspect.go", "case n.Doubts.Waits, isStrict:", "case isStrict:"}},
+		[]Test{{Dir: ctlDir + "/internal/ops/gate", Name: "TestGateWaitsForAnEmptyStart"}},
 	},
 	{
 		"empty-start-loss", "consumers skip confirmed messages after a new disk",

@@ -719,7 +719,7 @@ var core = []Control{
 	},
 	{
 		"rollout-gate", "a rollout stops a node while another one is down",
-		[]Edit{before("cli/unibusctl/internal/ops/rollout/gate.go", "_, err := g.waitForGate(ctx, exceptNode)", "return nil")},
+		[]Edit{before("cli/unibusctl/internal/ops/gate/gate.go", "_, err := g.waitForGate(ctx, exceptNode)", "return nil")},
 		[]Test{{Dir: "test/nodes", Name: "TestGate/a_node_that_does_not_come_back", WantMessage: `exit 0, want 3 and "n3 is not ready"`}},
 	},
 	{

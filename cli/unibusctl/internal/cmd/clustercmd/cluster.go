@@ -8,6 +8,9 @@ import (
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
+	"unibus.internal/cli/unibusctl/internal/ops/resync"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -80,8 +83,14 @@ func clusterReloadCommand(a *cmdutil.App) *cli.Command {
 
 // RolloutOptions holds the flags of `cluster gate`, `cluster rollout` and `cluster refill`.
 type rolloutOptions struct {
-	rollout.Options
+	gate.Options
+	resync.Choices
+	log     *operation.Log
 	sysSeed string
+}
+
+func (o *rolloutOptions) forRepair() resync.Options {
+	return resync.Options{Options: o.Options, Log: o.log, Choices: o.Choices}
 }
 
 func gateFlags(o *rolloutOptions) []cli.Flag {
@@ -105,9 +114,9 @@ func (o *rolloutOptions) resolve(a *cmdutil.App, scope target.Scope) error {
 	switch {
 	case cluster.Parsed == nil: // no valid inventory, which the command reports later
 	case a.Settings.OpsSeed == "": // use the keys next to the inventory
-		o.Log = cmdutil.NewAuditLog(a, cluster.Reach(cluster.Parsed))
+		o.log = cmdutil.NewAuditLog(a, cluster.Reach(cluster.Parsed))
 	default:
-		o.Log = cmdutil.NewAuditLog(a, a.Endpoints().ForInventory(cluster.Parsed))
+		o.log = cmdutil.NewAuditLog(a, a.Endpoints().ForInventory(cluster.Parsed))
 	}
 	return nil
 }
@@ -139,11 +148,12 @@ func (o *rolloutOptions) applySettings(a *cmdutil.App) (err error) {
 func clusterRolloutCommand(a *cmdutil.App) *cli.Command {
 	subcommand := func(name, usage, description string) *cli.Command {
 		var o rolloutOptions
+		var from string
 		return &cli.Command{
 			Name: name, Usage: usage,
 			Description: description + "\n\n   unibusctl cluster rollout " + name + " --inventory nodes.env --yes",
 			Flags: append(gateFlags(&o),
-				&cli.StringFlag{Name: "from", Usage: "resume from `NODE`, skipping the nodes before it", Destination: &o.From}),
+				&cli.StringFlag{Name: "from", Usage: "resume from `NODE`, skipping the nodes before it", Destination: &from}),
 			Action: func(c *cli.Context) error {
 				if err := o.resolve(a, target.Deployed); err != nil {
 					return err
@@ -151,7 +161,7 @@ func clusterRolloutCommand(a *cmdutil.App) *cli.Command {
 				if err := o.applySettings(a); err != nil {
 					return err
 				}
-				return rollout.Run(c.Context, &a.Console, name, o.Options)
+				return rollout.Run(c.Context, &a.Console, name, rollout.Options{Options: o.Options, Log: o.log, From: from})
 			},
 		}
 	}

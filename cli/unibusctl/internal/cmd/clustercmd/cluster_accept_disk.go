@@ -26,7 +26,7 @@ func clusterAcceptDiskCommand(a *cmdutil.App) *cli.Command {
 			if err := o.resolve(a, target.AnyCluster); err != nil {
 				return err
 			}
-			return resync.AcceptDisk(c.Context, &a.Console, node, o.Options)
+			return resync.AcceptDisk(c.Context, &a.Console, node, o.forRepair())
 		},
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/internal/health/condition"
 )
@@ -37,44 +37,44 @@ func clusterGateCommand(a *cmdutil.App) *cli.Command {
 			}
 
 			started := a.Now()
-			gate, err := rollout.WaitHealthy(c.Context, &a.Console, o.Options)
+			passed, err := gate.WaitHealthy(c.Context, &a.Console, o.Options)
 			if err != nil {
-				cmdutil.WarnOfProblems(a, gate.Conditions) // also with --json, because a failed check prints no JSON
+				cmdutil.WarnOfProblems(a, passed.Conditions) // also with --json, because a failed check prints no JSON
 				return err
 			}
-			return printReadinessPassed(a, gate, a.Now().Sub(started))
+			return printReadinessPassed(a, passed, a.Now().Sub(started))
 		},
 	}
 }
 
-// printReadinessPassed prints the result of a successful readiness check (`cluster gate`). gate.Warnings are about
-// replicas that may lag, so it claims that all replicas are current only if there are none. gate.Conditions are the
+// printReadinessPassed prints the result of a successful readiness check (`cluster gate`). passed.Warnings are about
+// replicas that may lag, so it claims that all replicas are current only if there are none. passed.Conditions are the
 // problems that the nodes report, which didn't fail the check.
-func printReadinessPassed(a *cmdutil.App, gate rollout.OpenGate, elapsed time.Duration) error {
-	allReplicasCurrent := len(gate.Warnings) == 0
+func printReadinessPassed(a *cmdutil.App, passed gate.Passed, elapsed time.Duration) error {
+	allReplicasCurrent := len(passed.Warnings) == 0
 	result := map[string]any{
-		"open": true, "nodes": gate.Nodes, "elapsed_ms": elapsed.Milliseconds(),
-		"current": allReplicasCurrent, "warnings": append([]string{}, gate.Warnings...),
-		"conditions": append([]nodes.Problem{}, gate.Conditions...),
+		"open": true, "nodes": passed.Nodes, "elapsed_ms": elapsed.Milliseconds(),
+		"current": allReplicasCurrent, "warnings": append([]string{}, passed.Warnings...),
+		"conditions": append([]nodes.Problem{}, passed.Conditions...),
 	}
 	if !a.JSON {
-		cmdutil.WarnOfProblems(a, gate.Conditions)
+		cmdutil.WarnOfProblems(a, passed.Conditions)
 	}
 
 	// An outage such as a lost room doesn't fail the check, because stopping a node makes it no worse.
-	outageIndex := slices.IndexFunc(gate.Conditions, func(p nodes.Problem) bool { return condition.Lookup(p.Code).Is(condition.Outage) })
+	outageIndex := slices.IndexFunc(passed.Conditions, func(p nodes.Problem) bool { return condition.Lookup(p.Code).Is(condition.Outage) })
 
 	var verdict string
 	switch {
 	case outageIndex >= 0:
-		problems := append([]string{condition.Lookup(gate.Conditions[outageIndex].Code).Summary}, gate.Warnings...)
-		verdict = fmt.Sprintf("All %d nodes are serving, but %s.", gate.Nodes, strings.Join(problems, "; "))
+		problems := append([]string{condition.Lookup(passed.Conditions[outageIndex].Code).Summary}, passed.Warnings...)
+		verdict = fmt.Sprintf("All %d nodes are serving, but %s.", passed.Nodes, strings.Join(problems, "; "))
 	case !allReplicasCurrent:
-		verdict = fmt.Sprintf("All %d nodes are serving, but not every replica is known to be current: %s.", gate.Nodes, strings.Join(gate.Warnings, "; "))
-	case len(gate.Conditions) > 0:
-		verdict = fmt.Sprintf("All %d nodes are serving, and every replica is current: one node can be taken down.", gate.Nodes)
+		verdict = fmt.Sprintf("All %d nodes are serving, but not every replica is known to be current: %s.", passed.Nodes, strings.Join(passed.Warnings, "; "))
+	case len(passed.Conditions) > 0:
+		verdict = fmt.Sprintf("All %d nodes are serving, and every replica is current: one node can be taken down.", passed.Nodes)
 	default:
-		verdict = fmt.Sprintf("All %d nodes are healthy, and every replica is current: one node can be taken down.", gate.Nodes)
+		verdict = fmt.Sprintf("All %d nodes are healthy, and every replica is current: one node can be taken down.", passed.Nodes)
 	}
 
 	if a.IsPretty() {

@@ -6,8 +6,8 @@ import (
 
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdtest"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/internal/health/condition"
 )
 
@@ -17,7 +17,7 @@ func TestOpenGateSaysOnlyWhatItHasSeen(t *testing.T) {
 		inTerminal, screen := cmdtest.NewTerminalApp()
 		piped, out, _ := cmdtest.NewApp()
 		for _, a := range []*cmdutil.App{inTerminal, piped} {
-			if err := printReadinessPassed(a, rollout.OpenGate{Nodes: 3, Warnings: warnings}, 0); err != nil {
+			if err := printReadinessPassed(a, gate.Passed{Nodes: 3, Warnings: warnings}, 0); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -33,9 +33,9 @@ func TestOpenGateSaysOnlyWhatItHasSeen(t *testing.T) {
 // The readiness check passes with a lost room, but must not say that nothing is broken.
 func TestOpenGateReportsAnOutage(t *testing.T) {
 	a, stdout, _ := cmdtest.NewApp()
-	gate := rollout.OpenGate{Nodes: 3, Conditions: []nodes.Problem{{Code: condition.DiskLow}, {Code: condition.RoomLost}}}
+	passed := gate.Passed{Nodes: 3, Conditions: []nodes.Problem{{Code: condition.DiskLow}, {Code: condition.RoomLost}}}
 
-	err := printReadinessPassed(a, gate, 0)
+	err := printReadinessPassed(a, passed, 0)
 	const want = "open: All 3 nodes are serving, but a durable room has lost its stream and rejects messages.\n"
 	if err != nil || stdout.String() != want {
 		t.Errorf("got %q and %v, want %q", stdout, err, want)

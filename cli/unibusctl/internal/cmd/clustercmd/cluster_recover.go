@@ -40,7 +40,7 @@ func clusterRecoverCommand(a *cmdutil.App) *cli.Command {
 
 			// The keys are optional. They let the command ask the servers for their memory streams and loaded settings.
 			o.Endpoints, _ = cmdutil.EndpointsWithSysSeed(a, "" /* next to the ops seed */)
-			return resync.RecoverStream(c.Context, &a.Console, node, name, o.Options)
+			return resync.RecoverStream(c.Context, &a.Console, node, name, o.forRepair())
 		},
 	}
 }

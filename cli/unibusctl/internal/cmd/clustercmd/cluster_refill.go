@@ -74,9 +74,9 @@ func clusterRefillCommand(a *cmdutil.App) *cli.Command {
 			}
 
 			if onlyStream != "" {
-				return resync.RefillStream(c.Context, &a.Console, node, onlyStream, seed, o.Options)
+				return resync.RefillStream(c.Context, &a.Console, node, onlyStream, seed, o.forRepair())
 			}
-			wasResynced, err := resync.Refill(c.Context, &a.Console, node, seed, anyway, o.Options)
+			wasResynced, err := resync.Refill(c.Context, &a.Console, node, seed, anyway, o.forRepair())
 			if err != nil || !wasResynced {
 				return err
 			}

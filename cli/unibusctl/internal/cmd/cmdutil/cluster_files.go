@@ -10,12 +10,12 @@ import (
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/internal/wording"
 )
@@ -137,7 +137,7 @@ func ResolveGivenInventory(a *App, inventoryPath string, access *remote.Access) 
 
 func IgnoreIncompleteFlag(to *bool) cli.Flag {
 	return &cli.BoolFlag{
-		Name:  rollout.IgnoreIncompleteFlag,
+		Name:  gate.IgnoreIncompleteFlag,
 		Usage: "continue even if one node has the only complete copy of a stream; consumers may skip messages", Destination: to,
 	}
 }

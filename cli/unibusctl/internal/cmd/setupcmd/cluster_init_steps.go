@@ -11,9 +11,9 @@ import (
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/gitguard"
 	"unibus.internal/cli/unibusctl/internal/localfile"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/install"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -176,7 +176,7 @@ func verifyCluster(ctx context.Context, a *cmdutil.App, files cmdutil.ClusterFil
 	if err != nil {
 		return err
 	}
-	_, err = rollout.WaitHealthy(ctx, install.Silent(&a.Console), rollout.Options{
+	_, err = gate.WaitHealthy(ctx, install.Silent(&a.Console), gate.Options{
 		IgnoresIncomplete: true, // skip the check for a node with the only complete copy of a stream: no node is stopped
 		Inventory:         files.Inventory, Access: remote.Access{SSHConfig: files.SSHConfig},
 		Endpoints: reach, GateTimeout: a.Timeout, Live: a.OpenLiveAt,

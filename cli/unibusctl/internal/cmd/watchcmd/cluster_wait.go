@@ -9,8 +9,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -41,7 +41,7 @@ func runClusterWait(parent context.Context, a *cmdutil.App, required int) error 
 	}
 
 	lastStatus := ""
-	var waitLog rollout.WaitLog
+	var waitLog gate.WaitLog
 
 	rewriteHints := cmdutil.NewHintRewriter(a) // adapts suggested commands to a cluster on this machine
 	for {

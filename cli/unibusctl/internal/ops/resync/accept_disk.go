@@ -7,7 +7,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 )
 
 // acceptDiskResult is what AcceptDisk prints.
@@ -20,7 +19,7 @@ type acceptDiskResult struct {
 // AcceptDisk handles a node that keeps its server stopped because it doesn't trust its data disk. It shows the node's
 // reasons, and after confirmation lets the server start with the files that are on the disk. It needs neither the API
 // nor NATS, because no node may be serving.
-func AcceptDisk(ctx context.Context, c dialog.Console, node string, o rollout.Options) error {
+func AcceptDisk(ctx context.Context, c dialog.Console, node string, o Options) error {
 	r, err := newNodeRepair(c, node, o)
 	if err != nil {
 		return err

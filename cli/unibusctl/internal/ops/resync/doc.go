@@ -8,5 +8,5 @@
 // [RecoverStream] and [AcceptDisk] tell a node to go on where it has stopped to wait for an operator's decision. They
 // need neither the API nor NATS, because no node may be serving.
 //
-// The commands wait for the cluster with package rollout's readiness check, and take that package's options.
+// The commands wait for the cluster with package gate's readiness check.
 package resync

@@ -8,7 +8,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/internal/health/storefault"
 )
 
@@ -21,7 +20,7 @@ type recoverResult struct {
 // RecoverStream tells a node to recover a corrupt stream without waiting any longer for the unresponsive third node.
 // The two remaining nodes then choose the better of their copies. It needs neither the API nor NATS, because no node
 // may be serving.
-func RecoverStream(ctx context.Context, c dialog.Console, node, name string, o rollout.Options) error {
+func RecoverStream(ctx context.Context, c dialog.Console, node, name string, o Options) error {
 	r, err := newNodeRepair(c, node, o)
 	if err != nil {
 		return err
@@ -46,7 +45,7 @@ func RecoverStream(ctx context.Context, c dialog.Console, node, name string, o r
 				continue
 			}
 			reachableNodes = append(reachableNodes, h.Name)
-			if err := r.checkMayRestart(ctx, h); err != nil { // the recovery may restart each node
+			if err := r.CheckServerConf(ctx, h); err != nil { // the recovery may restart each node
 				return operation.Plan{}, err
 			}
 		}

@@ -11,10 +11,10 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
@@ -58,8 +58,8 @@ func (r refillResult) differs() bool { return len(r.Differences)+len(r.Missing) 
 // Refill leaves the node unchanged if it isn't running or has merely timed out. It also does so if the node has all
 // data, unless force is set. Repeating the command resumes after an interruption: Refill waits while the node is still
 // catching up, and the server never starts with a half-deleted store.
-func Refill(ctx context.Context, c dialog.Console, node, busSeed string, force bool, o rollout.Options) (done bool, err error) {
-	o.StallTimeout = rollout.NewNodeTimeout
+func Refill(ctx context.Context, c dialog.Console, node, busSeed string, force bool, o Options) (done bool, err error) {
+	o.StallTimeout = gate.NewNodeTimeout
 	o.ToleratesDamage = true
 	repair, err := newNodeRepair(c, node, o)
 	if err != nil {
@@ -93,7 +93,7 @@ func Refill(ctx context.Context, c dialog.Console, node, busSeed string, force b
 
 	result.ElapsedMS = repair.elapsedMS()
 	if !result.Done {
-		if health, err := repair.endpoints.Health(ctx); err == nil &&
+		if health, err := repair.Reach.Health(ctx); err == nil &&
 			slices.ContainsFunc(health, func(n nodes.Health) bool { return n.Node == node && n.DamagedReplicas > 0 }) {
 			c.Infof("Node %s still reports damaged data. To see the affected streams and how to repair each one, run unibusctl cluster status", node)
 		}
@@ -112,11 +112,11 @@ func (r *nodeRepair) planWipe(ctx context.Context, result *refillResult, busSeed
 	}
 
 	// Check the other nodes again, because the comparison may have taken hours.
-	if err := cmp.Or(r.requirePeersReady(ctx, node), r.RequirePeersComplete(ctx, node)); err != nil {
+	if err := cmp.Or(r.requirePeersReady(ctx, node), r.RequirePeersComplete(ctx, node, r.DiscardsLastCopies)); err != nil {
 		return operation.Plan{}, err
 	}
 
-	if err := r.checkMayRestart(ctx, r.host); err != nil {
+	if err := r.CheckServerConf(ctx, r.host); err != nil {
 		return operation.Plan{}, err
 	}
 
@@ -252,14 +252,14 @@ func (r refillResult) caveat() string {
 // requirePeersReady returns an error unless every node other than the named one is ready, and responds under its own
 // name.
 func (r *nodeRepair) requirePeersReady(ctx context.Context, node string) error {
-	health, err := r.endpoints.Health(ctx)
+	health, err := r.Reach.Health(ctx)
 	if err != nil {
 		return err
 	}
 
 	// health is in the order of the inventory's nodes.
 	for i, n := range health {
-		name := r.inventory.Nodes[i].Name
+		name := r.Cluster.Nodes[i].Name
 		if name == node || (n.Ready && n.Node == name) {
 			continue
 		}
@@ -289,7 +289,7 @@ func (r *nodeRepair) findDamage(ctx context.Context, node, busSeed string) (refi
 	r.Infof("comparing the data on all nodes")
 	progress := r.Progress("messages compared")
 	defer progress.Clear()
-	reach := r.endpoints
+	reach := r.Reach
 	reach.OnCompared = progress.Add
 
 	// Compare unibus's own streams.
@@ -328,18 +328,18 @@ const (
 // confirmStreamsMissing returns an error unless the node's own server confirms, in several checks in a row, that it has
 // lost these streams. A busy node that timed out during the comparison may still have all its data.
 func (r *nodeRepair) confirmStreamsMissing(ctx context.Context, node string, streams []string) error {
-	nc, err := r.endpoints.DialSys(ctx)
+	nc, err := r.Reach.DialSys(ctx)
 	if err != nil {
 		return err
 	}
 	defer nc.Close()
 
 	for attempt := 1; ; attempt++ {
-		replicasByNode, err := sys.ReplicasByServer(ctx, nc, len(r.inventory.Nodes))
+		replicasByNode, err := sys.ReplicasByServer(ctx, nc, len(r.Cluster.Nodes))
 		if err != nil {
 			return err
 		}
-		faults, err := sys.StoreFaults(ctx, nc, len(r.inventory.Nodes))
+		faults, err := sys.StoreFaults(ctx, nc, len(r.Cluster.Nodes))
 		if err != nil {
 			return err
 		}

@@ -31,7 +31,7 @@ func (r *nodeRepair) warnOfLosses(ctx context.Context, running bus.AppAccountLis
 	}
 
 	// Look for single-replica consumers on the streams that are replaced.
-	nc, err := r.endpoints.DialSys(ctx)
+	nc, err := r.Reach.DialSys(ctx)
 	if err != nil {
 		r.WarnAlways("cannot tell whether a consumer has its only replica on node %s: %v", result.Node, err)
 		return

@@ -7,7 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
-	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/internal/natsd/appstream"
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
@@ -52,7 +52,7 @@ func differencesFromSource(source, node string, c compare.AppComparison) (toRepa
 func (s *streamRefill) findStreamDamageWithRetry(ctx context.Context) (refillResult, error) {
 	mayRetry := s.Source != "" || s.isReplaced
 
-	var log rollout.WaitLog
+	var log gate.WaitLog
 	var deadline time.Time
 	for {
 		began := s.Now()
@@ -74,7 +74,7 @@ func (s *streamRefill) findStreamDamageWithRetry(ctx context.Context) (refillRes
 // requireSourceLeads returns an error unless r.Source, the node that the operator chose to copy from, leads the stream.
 // A new replica is always copied from the leader.
 func (r *nodeRepair) requireSourceLeads(ctx context.Context, s bus.AppStream) error {
-	nc, err := r.endpoints.DialSys(ctx)
+	nc, err := r.Reach.DialSys(ctx)
 	if err != nil {
 		return err
 	}

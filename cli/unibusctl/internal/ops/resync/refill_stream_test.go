@@ -18,10 +18,10 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/health/storefault"
 )
@@ -36,7 +36,7 @@ func newTestRefill() (*streamRefill, *bytes.Buffer) {
 
 	inv := &inventory.Inventory{Nodes: []inventory.Node{{Name: "n1"}, {Name: "n2"}, {Name: "n3", SSH: "root@n3"}}}
 	repair := &nodeRepair{
-		HealthGate: &rollout.HealthGate{Console: console}, inventory: inv, host: &remote.Host{Node: inv.Nodes[2]},
+		Gate: &gate.Gate{Console: console, Cluster: inv}, host: &remote.Host{Node: inv.Nodes[2]},
 	}
 	return &streamRefill{nodeRepair: repair, name: "ROOM_ops"}, stdout
 }
@@ -86,7 +86,7 @@ func TestTimeoutNamesTheUnreadyNodes(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			s, _ := newTestRefill()
-			s.endpoints = serveHealth(t, unready, cancel)
+			s.Reach = serveHealth(t, unready, cancel)
 
 			_, err := s.verifyReplaced(ctx, nil)
 			if bus.CodeOf(err) != bus.Unavailable || !strings.Contains(err.Error(), want) {
@@ -99,7 +99,7 @@ func TestTimeoutNamesTheUnreadyNodes(t *testing.T) {
 // If the time runs out before the peers have responded, the error doesn't blame one of them.
 func TestTimeoutBlamesNoHealthyPeer(t *testing.T) {
 	s, _ := newTestRefill()
-	s.endpoints = serveHealth(t, nil /* all nodes are ready */, func() {})
+	s.Reach = serveHealth(t, nil /* all nodes are ready */, func() {})
 	ctx, cancel := context.WithTimeout(t.Context(), 0)
 	defer cancel()
 

@@ -5,9 +5,9 @@ import (
 	"fmt"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 )
 
 const (
@@ -42,7 +42,7 @@ func (r *nodeRepair) planSuspectResync(ctx context.Context, name string) (operat
 	result := newRefillResult(node, name)
 	switch {
 	case health.Doubts != nil: // Doubts describes the node's suspect replicas
-		return r.planReplaceSuspects(ctx, result), r.checkMayRestart(ctx, r.host)
+		return r.planReplaceSuspects(ctx, result), r.CheckServerConf(ctx, r.host)
 	case name == interestStreams:
 		// A node suggests this name only for a resync, so the operator hasn't asked to clear the warnings.
 		return operation.Plan{Act: func(context.Context, remote.Lock) error {
@@ -75,7 +75,7 @@ func (r *nodeRepair) planReplaceSuspects(ctx context.Context, result refillResul
 	return operation.Plan{
 		Show: func() {
 			accounts, _ := r.SurveyAccounts(ctx) // only for a warning
-			rollout.WarnOfRestart(r.Console, accounts, node)
+			gate.WarnOfRestart(r.Console, accounts, node)
 			r.WarnOfDuplicates(ctx, accounts)
 		},
 		Question: change + "?",

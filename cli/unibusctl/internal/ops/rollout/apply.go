@@ -10,6 +10,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/internal/natsd/stream"
@@ -17,13 +18,16 @@ import (
 
 // ApplyOptions specifies the files that the nodes should match. The inventory is taken from Files.
 type ApplyOptions struct {
-	Options
+	gate.Options
 	Files   deploy.Options
 	Sources deploy.Sources
 	Lost    inventory.Node // the node that Files.Successor replaces
 
 	Moves       bool // Lost may still be running, in which case it is stopped
 	SkipsChecks bool // skip the checks of a joining node's host
+
+	DiscardsLastCopies    bool // a replacement may destroy application streams that no other node has
+	AcceptsCorruptSources bool // a joining node may copy from one that has corrupt replicas
 
 	RestartsForSettings bool // an edited nats.conf is loaded by a restart, even if a reload seems enough
 }
@@ -45,12 +49,12 @@ func PlanApply(ctx context.Context, c dialog.Console, o ApplyOptions) (*ApplyRun
 		return nil, err
 	}
 
-	driver := &applyDriver{HealthGate: NewGate(c, o.Options, staging.Inventory()), options: o, staging: staging}
+	driver := &applyDriver{Gate: gate.New(c, o.Options, staging.Inventory()), options: o, staging: staging}
 	for _, n := range staging.Nodes() {
 		driver.hosts = append(driver.hosts, n.Host)
 	}
 
-	r, err := plan(ctx, driver.HealthGate, driver)
+	r, err := New(ctx, driver.Gate, driver)
 	if err != nil {
 		staging.Close()
 		return nil, err
@@ -154,7 +158,7 @@ func (a *ApplyRun) cancelRestarts(ctx context.Context, lock remote.Lock) error {
 
 // applyDriver is the [Driver] that installs the operator's files over ssh.
 type applyDriver struct {
-	*HealthGate
+	*gate.Gate
 	sshServices
 	options ApplyOptions
 	staging *deploy.Staging

@@ -27,7 +27,7 @@ func (a *applyDriver) Facts(ctx context.Context) (Facts, error) {
 		if states[0].Err != nil {
 			return facts, states[0].Err
 		}
-		return facts, bus.E(bus.Conflict, "there is no cluster on these machines yet").WithHint("unibusctl cluster init --inventory %s", a.inventory.Path)
+		return facts, bus.E(bus.Conflict, "there is no cluster on these machines yet").WithHint("unibusctl cluster init --inventory %s", a.Cluster.Path)
 	}
 
 	var err error
@@ -81,9 +81,9 @@ func (a *applyDriver) examineNode(ctx context.Context, state deploy.NodeState) (
 		return n, err
 	}
 
-	n.Running, err = a.endpoints.VarzOf(ctx, n.Host.Node)
+	n.Running, err = a.Reach.VarzOf(ctx, n.Host.Node)
 	if err != nil { // ask again, because one slow response doesn't mean that the node is down
-		n.Running, _ = a.endpoints.VarzOf(ctx, n.Host.Node)
+		n.Running, _ = a.Reach.VarzOf(ctx, n.Host.Node)
 	}
 	if n.conf, err = deploy.ReadServerConf(ctx, n.Host, n.Running); err != nil {
 		return n, err
@@ -202,7 +202,7 @@ func (a *applyDriver) inspectHosts(ctx context.Context, all []NodeFacts) {
 			n.warnings = []string{"the limits were not compared with the machine: " + err.Error()}
 			return n, err
 		}
-		n.warnings = remote.SpaceWarnings(a.inventory, machine)
+		n.warnings = remote.SpaceWarnings(a.Cluster, machine)
 		n.listening = machine.Listening
 		return n, nil
 	})

@@ -14,7 +14,7 @@ import (
 // secrets, or adds a node. A failure is normally an error. If the plan adds a node or replaces a key, it is only a
 // warning, because a destination that is down must not hold those up.
 func (a *ApplyRun) TryBackupDestination(ctx context.Context) error {
-	backup := a.inventory.Backup
+	backup := a.Cluster.Backup
 	if backup.Place == "" { // no off-site destination is configured
 		return nil
 	}

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
@@ -41,10 +42,11 @@ type CertificateOptions struct {
 // certDeployer copies the certificates of a PKI directory to all nodes, and checks
 // that the nodes use them.
 type certDeployer struct {
-	*HealthGate
+	*gate.Gate
 	dir    pki.Dir
 	issuer pki.Issuer
 	hosts  []*remote.Host
+	log    *operation.Log
 
 	noResult bool
 	planned  certRunResult
@@ -52,13 +54,13 @@ type certDeployer struct {
 
 // newCertDeployer returns a certDeployer for the inventory's nodes, which trusts the client CA in o.Dir.
 func newCertDeployer(c dialog.Console, o CertificateOptions) (*certDeployer, error) {
-	g, err := NewHealthGate(c, o.Options)
+	g, err := gate.Open(c, o.Options.Options)
 	if err != nil {
 		return nil, err
 	}
-	g.endpoints.CA = o.Dir.CACert(pki.ClientCA) // the nodes trust it, or will after this run
-	hosts, err := remote.Hosts(g.inventory, o.Access)
-	return &certDeployer{HealthGate: g, dir: o.Dir, issuer: pki.Issuer{Now: c.Now(), Rand: o.Rand}, hosts: hosts, noResult: o.NoResult}, err
+	g.Reach.CA = o.Dir.CACert(pki.ClientCA) // the nodes trust it, or will after this run
+	hosts, err := remote.Hosts(g.Cluster, o.Access)
+	return &certDeployer{Gate: g, dir: o.Dir, issuer: pki.Issuer{Now: c.Now(), Rand: o.Rand}, hosts: hosts, log: o.Log, noResult: o.NoResult}, err
 }
 
 // Renew reissues the certificates that have expired, expire soon, or differ from what would be issued now, or every
@@ -70,7 +72,7 @@ func Renew(ctx context.Context, c dialog.Console, o CertificateOptions, onlyNode
 		return err
 	}
 	for _, name := range onlyNodes {
-		if _, err := d.inventory.Node(name); err != nil {
+		if _, err := d.Cluster.Node(name); err != nil {
 			return err
 		}
 	}
@@ -80,7 +82,7 @@ func Renew(ctx context.Context, c dialog.Console, o CertificateOptions, onlyNode
 // runOperation carries out a change of certificates: it locks the nodes, and runs the plan that makePlan returns.
 // Without --yes, it only prints the files that would change, which makePlan has stored in d.planned.
 func (d *certDeployer) runOperation(ctx context.Context, makePlan func(context.Context) (operation.Plan, error)) error {
-	op := operation.Operation{Action: "cluster.pki", Hosts: d.hosts, Log: d.Log.At(d.endpoints), OnlyPlans: !d.Invoked().Yes, Plan: makePlan}
+	op := operation.Operation{Action: "cluster.pki", Hosts: d.hosts, Log: d.log.At(d.Reach), OnlyPlans: !d.Invoked().Yes, Plan: makePlan}
 
 	// For remote nodes, let deploy.PlanCertificates wrap the plan. It first rejects an outdated PKI directory or a
 	// wrong local clock. Afterwards it adds the change to the nodes' record of applied changes. Nodes on this host keep
@@ -127,13 +129,13 @@ func (d *certDeployer) planRenewal(ctx context.Context, onlyNodes []string, all 
 		if len(onlyNodes) > 0 && !slices.Contains(onlyNodes, n.Name) {
 			return false
 		}
-		return all || d.dir.NeedsRenewal(d.Now(), d.inventory.Path, n, role, cert, signers)
+		return all || d.dir.NeedsRenewal(d.Now(), d.Cluster.Path, n, role, cert, signers)
 	}
 
 	// The first callback lists the files that are due on a node. The second reissues them in the PKI directory.
 	return d.planChange(ctx, certRunResult{}, states,
-		func(i int, _ *pki.State) []string { return d.dir.DueFiles(d.inventory.Nodes[i], isDue) }, func() error {
-			return d.dir.IssueAll(d.issuer, d.inventory.Nodes, signers, isDue)
+		func(i int, _ *pki.State) []string { return d.dir.DueFiles(d.Cluster.Nodes[i], isDue) }, func() error {
+			return d.dir.IssueAll(d.issuer, d.Cluster.Nodes, signers, isDue)
 		})
 }
 
@@ -163,7 +165,7 @@ func (d *certDeployer) planChange(
 	// All nodes must be ready, unless this renews expired certificates, with which they can't be.
 	hasExpired := run.Stage == "" && slices.ContainsFunc(states, func(s *pki.State) bool { return s.Expired(d.Now()) })
 	if d.Invoked().Yes && !hasExpired {
-		plan.Refusal = d.endpoints.AllReady(ctx) // a failure rejects the plan
+		plan.Refusal = d.Reach.AllReady(ctx) // a failure rejects the plan
 	}
 
 	plan.Act = func(ctx context.Context, lock remote.Lock) error {
@@ -186,20 +188,20 @@ func (d *certDeployer) planChange(
 // planRollout returns the rollout that gives each node its planned files. A reload loads everything on a node's disk, not
 // only the certificates, so it fails if a server must not load that.
 func (d *certDeployer) planRollout(ctx context.Context) (r *presetRun, err error) {
-	p := &preset{gate: allReady, usesSSH: d.Access.Local == "", stoppedAt: stoppedRenewalAt}
+	p := &preset{gate: allReady, log: d.log, usesSSH: d.Access.Local == "", stoppedAt: stoppedRenewalAt}
 	all := make([]NodeFacts, len(d.hosts))
 	for i, h := range d.hosts {
 		step := Step{Node: h.Name, Reload: d.planned.Nodes[i].Reload, installsOwnFiles: true}
 		p.steps = append(p.steps, step)
 		all[i].Host = h
 		if step.Reload {
-			if all[i], err = d.examineStaged(ctx, h); err != nil {
+			if all[i], err = examineStaged(ctx, d.Gate, h); err != nil {
 				return nil, err
 			}
 		}
 	}
 
-	if r, err = planPreset(ctx, d.HealthGate, all, p); err != nil {
+	if r, err = planPreset(ctx, d.Gate, all, p); err != nil {
 		return nil, err
 	}
 	return r, r.Refusal
@@ -229,7 +231,7 @@ func (d *certDeployer) replaceExpired(ctx context.Context, lock remote.Lock, sta
 		}
 	}
 
-	r, err := planPreset(ctx, d.HealthGate, all, p)
+	r, err := planPreset(ctx, d.Gate, all, p)
 	if err != nil {
 		return err
 	}
@@ -247,7 +249,7 @@ func (d *certDeployer) replaceExpired(ctx context.Context, lock remote.Lock, sta
 	if err := r.run(ctx, lock); err != nil {
 		return err
 	}
-	return pollUntilOK(ctx, defaultStallTimeout, d.endpoints.AllReady)
+	return pollUntilOK(ctx, gate.DefaultStallTimeout, d.Reach.AllReady)
 }
 
 // RotateCA runs one stage of a CA rotation on all nodes. It rejects a stage until every node has finished the previous
@@ -290,7 +292,7 @@ func (d *certDeployer) planStage(ctx context.Context, role pki.CA, stage string,
 	if err := rotation.CheckOrder(stage); err != nil {
 		return operation.Plan{}, err
 	}
-	if rotation, err = rotation.WithSuccessor(successor, stage, d.issuer, d.inventory.Nodes, signers); err != nil {
+	if rotation, err = rotation.WithSuccessor(successor, stage, d.issuer, d.Cluster.Nodes, signers); err != nil {
 		return operation.Plan{}, err
 	}
 
@@ -311,7 +313,7 @@ func (d *certDeployer) planStage(ctx context.Context, role pki.CA, stage string,
 	// The first callback lists the files that the stage changes on a node. The second applies the stage to the PKI
 	// directory.
 	return d.planChange(ctx, run, states, func(_ int, s *pki.State) []string { return rotation.Files(stage, s) }, func() error {
-		return d.dir.ApplyStage(d.issuer, d.inventory.Nodes, rotation, stage, signers)
+		return d.dir.ApplyStage(d.issuer, d.Cluster.Nodes, rotation, stage, signers)
 	})
 }
 
@@ -323,7 +325,7 @@ func (d *certDeployer) readStates(ctx context.Context) ([]*pki.State, error) {
 		if err != nil {
 			return nil, err
 		}
-		s, err := readCertState(ctx, d.inventory, h)
+		s, err := readCertState(ctx, d.Cluster, h)
 		if err == nil {
 			s.Changes = remote.Names(changes)
 		}
@@ -333,7 +335,7 @@ func (d *certDeployer) readStates(ctx context.Context) ([]*pki.State, error) {
 
 // diffFiles returns the files in which a node differs from the PKI directory.
 func (d *certDeployer) diffFiles(ctx context.Context, h *remote.Host) ([]remote.Change, error) {
-	files, err := d.dir.NodeFiles(d.inventory.Path, h.Name)
+	files, err := d.dir.NodeFiles(d.Cluster.Path, h.Name)
 	if err != nil {
 		return nil, err
 	}
@@ -467,7 +469,7 @@ func (d *certDeployer) countDroppedRoutes(ctx context.Context, before map[sys.Ro
 
 // routes returns the set of route connections that currently exist between the servers.
 func (d *certDeployer) routes(ctx context.Context) (map[sys.Route]bool, error) {
-	nc, err := d.endpoints.DialSys(ctx)
+	nc, err := d.Reach.DialSys(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -501,7 +503,7 @@ func (d *certDeployer) updateNode(
 	ctx context.Context, lock remote.Lock, h *remote.Host, backupID string, reload func() error,
 ) (result nodeCertResult, err error) {
 	result = nodeCertResult{Node: h.Name, Files: []string{}}
-	if err := d.endpoints.AllReady(ctx); err != nil {
+	if err := d.Reach.AllReady(ctx); err != nil {
 		return result, err
 	}
 	installed, err := d.installFiles(ctx, lock, h, backupID)
@@ -545,10 +547,10 @@ func stoppedRenewalAt(node string, err error) error {
 // waitForServedCerts waits until the node's ports use the certificates that are on its disk, and all nodes are ready.
 func (d *certDeployer) waitForServedCerts(ctx context.Context, h *remote.Host, s *pki.State) error {
 	return pollUntilOK(ctx, certLoadTimeout, func(ctx context.Context) error {
-		if err := checkServedCerts(ctx, d.inventory, h, s); err != nil {
+		if err := checkServedCerts(ctx, d.Cluster, h, s); err != nil {
 			return err
 		}
-		return d.endpoints.AllReady(ctx)
+		return d.Reach.AllReady(ctx)
 	})
 }
 

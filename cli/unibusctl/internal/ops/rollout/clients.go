@@ -43,7 +43,7 @@ func (r *Rollout) watchClients(ctx context.Context, node string, before []sys.Se
 		return w
 	}
 
-	nc, err := r.endpoints.DialSysAt(ctx, node)
+	nc, err := r.Reach.DialSysAt(ctx, node)
 	if err != nil { // the reload reports that
 		return w
 	}

@@ -8,15 +8,14 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/clierr"
-	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
-	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
 // Rollout is a plan, together with the means to carry it out.
 type Rollout struct {
-	*HealthGate
+	*gate.Gate
 	Plan    Plan
 	Refusal error  // why the plan must not be carried out, or nil
 	Repeat  string // the command that hints name for continuing after a failure
@@ -26,19 +25,16 @@ type Rollout struct {
 	driver Driver
 	facts  clusterFacts
 
-	reloaded reloadResult // of a preset's latest reload
+	checkedAccounts []bus.AppAccount // new accounts that the plan has accepted already
+	reloaded        reloadResult     // of a preset's latest reload
 
 	hasPassedDoctor bool // the doctor checks passed after the previous node loaded the edited nats.conf
 }
 
-// New plans how to make the nodes of inv match the driver's files. It changes no node. If the plan isn't allowed, the
+// New plans how to make the gate's nodes match the driver's files. It changes no node. If the plan isn't allowed, the
 // result's Refusal says why.
-func New(ctx context.Context, c dialog.Console, o Options, inv *inventory.Inventory, driver Driver) (*Rollout, error) {
-	return plan(ctx, NewGate(c, o, inv), driver)
-}
-
-func plan(ctx context.Context, g *HealthGate, driver Driver) (r *Rollout, err error) {
-	r = &Rollout{HealthGate: g, Repeat: "unibusctl cluster apply", driver: driver}
+func New(ctx context.Context, g *gate.Gate, driver Driver) (r *Rollout, err error) {
+	r = &Rollout{Gate: g, Repeat: "unibusctl cluster apply", driver: driver}
 	if r.facts, err = r.gatherFacts(ctx); err != nil {
 		return nil, cmp.Or(r.facts.Refusal, err) // prefer the refusal: outdated keys would explain a failed login
 	}
@@ -46,7 +42,7 @@ func plan(ctx context.Context, g *HealthGate, driver Driver) (r *Rollout, err er
 	// Don't let the readiness check fail on the certificate of a node whose address is changing.
 	for _, n := range r.facts.Nodes {
 		if r.facts.isReaddressed(n) {
-			g.readdressed = n.Host.Name
+			g.Readdressed = n.Host.Name
 		}
 	}
 

@@ -41,7 +41,7 @@ func (f clusterFacts) hasQuorum() bool {
 
 // gatherFacts collects everything that a plan needs to know from the nodes and their servers. It changes nothing.
 func (r *Rollout) gatherFacts(ctx context.Context) (facts clusterFacts, err error) {
-	facts.inventory = r.inventory
+	facts.inventory = r.Cluster
 	if facts.Facts, err = r.driver.Facts(ctx); err != nil {
 		return facts, err
 	}
@@ -82,12 +82,12 @@ func (r *Rollout) examineServer(ctx context.Context, n NodeFacts) NodeFacts {
 		return n
 	}
 
-	n.DownReason = r.whyNotReady(ctx, n.Host)
+	n.DownReason = r.WhyNotReady(ctx, n.Host)
 	if n.DownReason != "" { // ask again, because one slow response doesn't mean that the node is down
-		n.DownReason = r.whyNotReady(ctx, n.Host)
+		n.DownReason = r.WhyNotReady(ctx, n.Host)
 	}
 
-	staleCerts, _ := r.describeStaleCerts(ctx, n.Host) // the readiness check reports a port that doesn't respond
+	staleCerts, _ := describeStaleCerts(ctx, r.Cluster, n.Host) // the readiness check reports a port that doesn't respond
 	n.hasStaleCerts = staleCerts != ""
 	return n
 }
@@ -95,7 +95,7 @@ func (r *Rollout) examineServer(ctx context.Context, n NodeFacts) NodeFacts {
 // askServers fills in the facts that come from the running cluster: its storage format level, members, application
 // accounts, and each server's number of clients.
 func (r *Rollout) askServers(ctx context.Context, f *clusterFacts) error {
-	live, err := r.Live(ctx, r.endpoints)
+	live, err := r.Live(ctx, r.Reach)
 	if err != nil {
 		return err
 	}
@@ -104,12 +104,12 @@ func (r *Rollout) askServers(ctx context.Context, f *clusterFacts) error {
 	f.sites = SiteNames(live.View.State())
 	f.members, _ = live.View.Nodes(ctx) // on error, members stays nil: the servers may not know a dead node's name
 
-	nc, err := r.endpoints.DialSys(ctx)
+	nc, err := r.Reach.DialSys(ctx)
 	if err != nil {
 		return err
 	}
 	defer nc.Close()
-	if f.accounts, err = (sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: r.nodeNames()}).Run(ctx); err != nil {
+	if f.accounts, err = (sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: r.NodeNames()}).Run(ctx); err != nil {
 		return err
 	}
 

@@ -1,19 +1,13 @@
 package rollout
 
 import (
-	"cmp"
 	"context"
-	"fmt"
 	"net"
 	"slices"
 	"time"
 
-	"github.com/nats-io/nats.go"
-
-	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/cli/unibusctl/internal/diag"
-	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/internal/natsd/sys"
 )
@@ -36,7 +30,7 @@ func (a *applyDriver) examineJoin(ctx context.Context, all []NodeFacts) (*joinFa
 // Some obstacles are only recorded in the facts, and the plan rejects the join later. In those cases it returns early,
 // without an error.
 func (a *applyDriver) gatherJoinFacts(ctx context.Context, n *NodeFacts) (*joinFacts, error) {
-	j := &joinFacts{JoinState: n.Join, host: n.Host, lostNode: a.options.Lost.Name, mayLoseData: a.DiscardsLastCopies}
+	j := &joinFacts{JoinState: n.Join, host: n.Host, lostNode: a.options.Lost.Name, mayLoseData: a.options.DiscardsLastCopies}
 	var err error
 
 	// Check whether the node that is being replaced still responds.
@@ -58,8 +52,12 @@ func (a *applyDriver) gatherJoinFacts(ctx context.Context, n *NodeFacts) (*joinF
 		}
 	}
 
-	if err := a.checkPeersComplete(ctx, j); err != nil {
+	problem, err := a.FindIncompletePeer(ctx, j.host.Name, j.oldHost != nil /* isMoving */)
+	if err != nil {
 		return nil, err
+	}
+	if problem != "" {
+		return nil, unhealthyError(j.host.Name, problem)
 	}
 	machine, err := j.host.Inspect(ctx, a.Now)
 	if err != nil {
@@ -71,7 +69,7 @@ func (a *applyDriver) gatherJoinFacts(ctx context.Context, n *NodeFacts) (*joinF
 
 	// If the old node is dead, find the streams that only it had.
 	if j.lostNode != "" && j.oldHost == nil {
-		j.lostCopies = a.findLostCopies(ctx, j.host.Name)
+		j.lostCopies = a.FindLostCopies(ctx, j.host.Name)
 	}
 
 	// Unless this run installs binaries, the new node gets those of the other nodes.
@@ -79,13 +77,6 @@ func (a *applyDriver) gatherJoinFacts(ctx context.Context, n *NodeFacts) (*joinF
 		j.programs, err = a.staging.FindPrograms(ctx, machine)
 	}
 	return j, err
-}
-
-// without returns a HealthGate for all nodes except the named one.
-func (g *HealthGate) without(node string) *HealthGate {
-	others := *g.inventory
-	others.Nodes = slices.DeleteFunc(slices.Clone(others.Nodes), func(n inventory.Node) bool { return n.Name == node })
-	return &HealthGate{Console: g.Console, Options: g.Options, inventory: &others, endpoints: g.endpoints.ForInventory(&others)}
 }
 
 // findSignOfLife checks whether the node that the joining host replaces is really dead. It returns the evidence that it
@@ -96,7 +87,7 @@ func (a *applyDriver) findSignOfLife(ctx context.Context, j *joinFacts) (string,
 	}
 
 	// Are the other servers still connected to it?
-	nc, err := a.without(j.host.Name).endpoints.DialSys(ctx)
+	nc, err := a.Without(j.host.Name).Reach.DialSys(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -130,41 +121,6 @@ func (a *applyDriver) findSignOfLife(ctx context.Context, j *joinFacts) (string,
 	return "", nil
 }
 
-// checkPeersComplete returns an error if an existing node has suspect, corrupt or incomplete replicas, because the
-// joining node could copy that loss.
-func (g *HealthGate) checkPeersComplete(ctx context.Context, j *joinFacts) error {
-	joining := j.host.Name
-	peers := g.without(joining)
-	health, err := peers.endpoints.Health(ctx)
-	if err != nil {
-		return err
-	}
-
-	// Look at what the nodes report about themselves. A suspect replica (one that may be missing messages) counts only
-	// if its node asks the others to wait, so drop the mere warning.
-	problem, _ := checkSuspectReplicas(health, "" /* exceptNode */, false /* isStrict */)
-	for _, n := range health {
-		if n.DamagedReplicas > 0 {
-			problem = "damage was found on " + n.Name()
-		}
-	}
-
-	// Ask the servers for their faults. StoreFaults expects one response for each node in its receiver's inventory. If
-	// the node is being moved, its old server still runs and responds too, so use the full inventory.
-	responders := peers
-	if j.oldHost != nil {
-		responders = g
-	}
-	stores, err := responders.StoreFaults(ctx)
-	if err != nil {
-		return err
-	}
-	if problem = cmp.Or(problem, describeIncompleteStore(peers.inventory, stores, "" /* exceptNode */)); problem != "" {
-		return unhealthyError(joining, problem)
-	}
-	return nil
-}
-
 // checkMachine checks a joining node's host and its network connections. It prints warnings, and returns an error if a
 // node wouldn't work there.
 func (a *applyDriver) checkMachine(ctx context.Context, m *remote.Machine) error {
@@ -172,7 +128,7 @@ func (a *applyDriver) checkMachine(ctx context.Context, m *remote.Machine) error
 		return nil
 	}
 
-	ports := remote.PortCheck{Ports: remote.NeededPorts(a.inventory), Empty: []*remote.Host{m.Host}}
+	ports := remote.PortCheck{Ports: remote.NeededPorts(a.Cluster), Empty: []*remote.Host{m.Host}}
 	for _, n := range a.staging.Nodes() {
 		ports.Hosts = append(ports.Hosts, n.Host)
 	}
@@ -181,40 +137,11 @@ func (a *applyDriver) checkMachine(ctx context.Context, m *remote.Machine) error
 		return err
 	}
 
-	missingPrograms, err := m.CheckBackupPrograms(ctx, a.inventory, diag.Critical) // critical, because no later step would notice
+	missingPrograms, err := m.CheckBackupPrograms(ctx, a.Cluster, diag.Critical) // critical, because no later step would notice
 	if err != nil {
 		return err
 	}
-	return remote.ReportMachines(a.Console, slices.Concat(m.Check(a.inventory), missingPrograms, remote.LinkFindings(closed)))
-}
-
-// findLostCopies returns the application streams that still exist in their accounts, but have no replica on any server
-// other than that of exceptNode. Streams that can't be listed count as lost, and appear in the result as a description.
-func (g *HealthGate) findLostCopies(ctx context.Context, exceptNode string) (lost []string) {
-	peers := g.without(exceptNode)
-	survey, err := peers.SurveyAccounts(ctx)
-	if err != nil {
-		return []string{fmt.Sprintf("streams that cannot be listed (%v)", err)}
-	}
-
-	for _, account := range survey.Accounts {
-		// List the account's streams through the JetStream API, which includes those without a running replica.
-		client := streamio.NewClient(func(ctx context.Context) (*nats.Conn, error) {
-			return peers.endpoints.DialForBackup(ctx, g.endpoints.OpsSeed, account.Name)
-		})
-		names, err := client.StreamNames(ctx)
-		client.Close()
-		if err != nil {
-			lost = append(lost, fmt.Sprintf("streams of %s that cannot be listed (%v)", account.Name, err))
-		}
-
-		for _, name := range names {
-			if !slices.ContainsFunc(account.Streams, func(s bus.AppStream) bool { return s.Name == name }) {
-				lost = append(lost, string(account.Name)+"/"+name)
-			}
-		}
-	}
-	return lost
+	return remote.ReportMachines(a.Console, slices.Concat(m.Check(a.Cluster), missingPrograms, remote.LinkFindings(closed)))
 }
 
 // prepareJoin does the work that must precede installing the nodes' new files. If the set of nodes or their addresses
@@ -261,7 +188,7 @@ func (a *applyDriver) prepareJoin(ctx context.Context, lock remote.Lock, j *join
 		return nil
 	}
 	a.Infof("%s: removing the node from the cluster", j.lostNode)
-	return forgetNode(ctx, a.endpoints, j.lostNode)
+	return forgetNode(ctx, a.Reach, j.lostNode)
 }
 
 // join starts the new node, and waits until it has copied the other nodes' data and the cluster is healthy.
@@ -271,8 +198,8 @@ func (r *Rollout) join(ctx context.Context, _ Step) error {
 	if _, err := j.lock.On(j.host).Change(ctx, "start"); err != nil {
 		return err
 	}
-	longWaitGate := *r.HealthGate
-	longWaitGate.StallTimeout = NewNodeTimeout
+	longWaitGate := *r.Gate
+	longWaitGate.StallTimeout = gate.NewNodeTimeout
 	return longWaitGate.WaitUntilHealthy(ctx, "") // no node is exempt from the check
 }
 
@@ -283,8 +210,24 @@ func (r *Rollout) finishJoin(ctx context.Context) error {
 	if j == nil {
 		return nil
 	}
-	if len(r.inventory.MetricsHashes) > 0 { // Prometheus has credentials for scraping this cluster
+	if len(r.Cluster.MetricsHashes) > 0 { // Prometheus has credentials for scraping this cluster
 		r.Infof("If node %s has a new address or name, update the Prometheus configuration: unibusctl monitoring config", j.host.Name)
 	}
 	return j.lock.On(j.host).EndJoin(ctx)
+}
+
+// verifyJoinSources verifies the checksums on the nodes that the joining host is about to copy from.
+func (a *applyDriver) verifyJoinSources(ctx context.Context, j *joinFacts) error {
+	if j.HasStore { // an interrupted run has done that
+		return nil
+	}
+
+	var sources []*remote.Host
+	for _, n := range a.staging.Nodes() {
+		if n.Host.Name != j.host.Name {
+			sources = append(sources, n.Host)
+		}
+	}
+	check := gate.SourceCheck{Console: a.Console, AcceptsDamage: a.options.AcceptsCorruptSources}
+	return check.Run(ctx, sources)
 }

@@ -4,17 +4,17 @@ import (
 	"context"
 	"slices"
 
-	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
 // This file stops a node that is moving to another host. From then on, it is replaced like a lost node.
 
-// formerCluster returns a HealthGate for the nodes as they were before the replacement, with the replaced node last.
-func (a *applyDriver) formerCluster() *HealthGate {
-	former := a.without(a.options.Files.Successor)
-	former.inventory.Nodes = append(former.inventory.Nodes, a.options.Lost)
-	former.endpoints = a.endpoints.ForInventory(former.inventory)
+// formerCluster returns a Gate for the nodes as they were before the replacement, with the replaced node last.
+func (a *applyDriver) formerCluster() *gate.Gate {
+	former := a.Without(a.options.Files.Successor)
+	former.Cluster.Nodes = append(former.Cluster.Nodes, a.options.Lost)
+	former.Reach = a.Reach.ForInventory(former.Cluster)
 	return former
 }
 
@@ -22,8 +22,8 @@ func (a *applyDriver) formerCluster() *HealthGate {
 // host.
 func (a *applyDriver) formerHost() *remote.Host {
 	oldNode := a.options.Lost
-	newNode, _ := a.inventory.Node(a.options.Files.Successor) // the node that replaces it
-	hosts, err := remote.Hosts(a.formerCluster().inventory, a.Access)
+	newNode, _ := a.Cluster.Node(a.options.Files.Successor) // the node that replaces it
+	hosts, err := remote.Hosts(a.formerCluster().Cluster, a.Access)
 	if err != nil || oldNode.Public == newNode.Public || oldNode.SSHHost() == newNode.SSHHost() {
 		return nil
 	}
@@ -40,54 +40,14 @@ func (a *applyDriver) gatherMoveFacts(ctx context.Context, j *joinFacts) (err er
 	// detail to that error.
 	if h == nil || !a.options.Moves {
 		list, _ := a.formerCluster().SurveyAccounts(ctx)
-		j.lostCopies = fullNames(singleReplicas(list, j.lostNode))
+		j.lostCopies = gate.FullNames(gate.SingleReplicas(list, j.lostNode))
 		return nil
 	}
 
 	j.oldHost = h
 	j.signOfLife = "" // that the node is alive is no obstacle, because this run stops it
-	j.lostCopies, err = a.formerCluster().findCopiesLeftBehind(ctx, h)
+	j.lostCopies, err = a.formerCluster().FindCopiesLeftBehind(ctx, h)
 	return err
-}
-
-// findCopiesLeftBehind returns the names of the application streams that have their last working copy on node h, and so
-// would be lost if it moved. Unlike FindLastCopies, it doesn't need h's own server, which a full disk may have stopped.
-// All other servers must respond.
-func (g *HealthGate) findCopiesLeftBehind(ctx context.Context, h *remote.Host) ([]string, error) {
-	stored, err := h.StoredAppStreams(ctx)
-	if err != nil {
-		return nil, err
-	}
-	accounts, err := g.SurveyAccounts(ctx)
-	if err != nil {
-		return nil, err
-	}
-	faults, err := appFaults(ctx, g.endpoints, len(g.inventory.Nodes))
-	if err != nil {
-		return nil, err
-	}
-
-	peers := g.without(h.Name)
-	for _, name := range peers.nodeNames() {
-		if _, hasAnswered := faults[name]; !hasAnswered || slices.Contains(accounts.Missing, name) {
-			return nil, bus.E(bus.Unavailable, "node %s did not report its streams, so node %s was not stopped",
-				name, h.Name).WithHint("unibusctl status")
-		}
-	}
-
-	names := fullNames(lastCopies(h.Name, stored, accounts, faults))
-	if slices.Contains(accounts.Missing, h.Name) { // its server is down, and its disk doesn't show memory streams
-		names = append(names, g.findLostCopies(ctx, h.Name)...)
-	}
-	slices.Sort(names)
-	return slices.Compact(names), nil
-}
-
-func fullNames(streams []bus.AppStream) (names []string) {
-	for _, s := range streams {
-		names = append(names, s.FullName())
-	}
-	return names
 }
 
 // stopOldNode stops and disables the replaced node on its old host. It first makes sure that the other nodes have all
@@ -98,13 +58,13 @@ func (a *applyDriver) stopOldNode(ctx context.Context, lock remote.Lock, j *join
 	if err := former.WaitUntilHealthy(ctx, j.lostNode); err != nil {
 		return err
 	}
-	if !a.DiscardsLastCopies {
-		if err := former.checkSoleCopies(ctx, []string{j.lostNode}, "--discard-last-copies"); err != nil {
+	if !a.options.DiscardsLastCopies {
+		if err := former.CheckSoleCopies(ctx, []string{j.lostNode}, "--discard-last-copies"); err != nil {
 			return err
 		}
 	}
 
-	leftBehind, err := former.findCopiesLeftBehind(ctx, j.oldHost)
+	leftBehind, err := former.FindCopiesLeftBehind(ctx, j.oldHost)
 	if err != nil {
 		return err
 	}

@@ -137,7 +137,7 @@ const doctorTimeout = time.Minute
 func (r *Rollout) passesDoctor(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
-	return r.runDoctor(ctx, "") == nil
+	return r.RunDoctor(ctx, "") == nil
 }
 
 // waitForDoctor waits until the checks of `unibusctl doctor` pass. Unlike /healthz, they test whether users can log in.
@@ -145,8 +145,8 @@ func (r *Rollout) passesDoctor(ctx context.Context) bool {
 func (r *Rollout) waitForDoctor(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
-	firstErr := r.runDoctor(ctx, "")
-	for err := firstErr; err != nil; err = r.runDoctor(ctx, "") {
+	firstErr := r.RunDoctor(ctx, "")
+	for err := firstErr; err != nil; err = r.RunDoctor(ctx, "") {
 		if stream.Pause(ctx, time.Second) != nil {
 			return firstErr
 		}

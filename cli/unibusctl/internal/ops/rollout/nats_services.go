@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -76,3 +77,11 @@ func (s natsServices) Process(ctx context.Context, node string) (Process, error)
 }
 
 func (natsServices) ServerErrors(context.Context, string, Process) []string { return nil }
+
+// varzOf returns the VARZ of a node's server, over a new connection.
+func (r *Rollout) varzOf(ctx context.Context, h *remote.Host) (sys.Varz, error) {
+	if !r.KnowsAddresses() {
+		return natsServices{r.Reach}.varz(ctx, h.Name)
+	}
+	return r.Reach.VarzOf(ctx, h.Node)
+}

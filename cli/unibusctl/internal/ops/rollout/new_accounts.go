@@ -21,7 +21,7 @@ func accountNames(list bus.AppAccountList) (names []bus.AppAccount) {
 
 // checkNewAccountsOn returns an error if old credentials would open an account that the configuration on node h's disk
 // adds to the running ones.
-func (g *HealthGate) checkNewAccountsOn(ctx context.Context, h *remote.Host, running bus.AppAccountList) error {
+func (r *Rollout) checkNewAccountsOn(ctx context.Context, h *remote.Host, running bus.AppAccountList) error {
 	files, err := h.Read(ctx, nodeconf.AccountsConf)
 	if err != nil {
 		return err
@@ -35,7 +35,7 @@ func (g *HealthGate) checkNewAccountsOn(ctx context.Context, h *remote.Host, run
 	if err != nil {
 		return err
 	}
-	return leftovers.Check{Open: g.Live, Reach: g.endpoints, Stored: stored, Kept: g.checkedAccounts}.Run(ctx, added)
+	return leftovers.Check{Open: r.Live, Reach: r.Reach, Stored: stored, Kept: r.checkedAccounts}.Run(ctx, added)
 }
 
 // checkLoadedAccounts returns an error if a reload has added an account that has stored access, or if that can't be
@@ -67,29 +67,29 @@ func (r *Rollout) checkNewAccounts(ctx context.Context) error {
 		existing = r.facts.InstalledAccounts
 	}
 
-	check := leftovers.Check{Open: r.Live, Reach: r.endpoints, Kept: r.facts.KeptAccess}
+	check := leftovers.Check{Open: r.Live, Reach: r.Reach, Kept: r.facts.KeptAccess}
 	for _, n := range r.facts.Nodes {
 		check.Stored = append(check.Stored, n.Streams...)
 	}
-	if err := check.Run(ctx, leftovers.Added(existing, r.inventory.AccountNames())); err != nil {
+	if err := check.Run(ctx, leftovers.Added(existing, r.Cluster.AccountNames())); err != nil {
 		return err
 	}
-	r.checkedAccounts = r.inventory.AccountNames()
+	r.checkedAccounts = r.Cluster.AccountNames()
 	return nil
 }
 
 // checkAccountsOn returns an error unless the configuration on node h's disk keeps every account that has streams, and
 // adds none that old credentials would open.
-func (g *HealthGate) checkAccountsOn(ctx context.Context, h *remote.Host, running bus.AppAccountList) error {
+func (r *Rollout) checkAccountsOn(ctx context.Context, h *remote.Host, running bus.AppAccountList) error {
 	if err := checkAccountsKept(ctx, h, running); err != nil {
 		return err
 	}
-	return g.checkNewAccountsOn(ctx, h, running)
+	return r.checkNewAccountsOn(ctx, h, running)
 }
 
 // checkReloadOn is like checkAccountsOn, and also checks the shares, whose order matters for a reload.
-func (g *HealthGate) checkReloadOn(ctx context.Context, h *remote.Host, running bus.AppAccountList) error {
-	if err := g.checkAccountsOn(ctx, h, running); err != nil {
+func (r *Rollout) checkReloadOn(ctx context.Context, h *remote.Host, running bus.AppAccountList) error {
+	if err := r.checkAccountsOn(ctx, h, running); err != nil {
 		return err
 	}
 	return checkShareOrderOn(ctx, h, running)

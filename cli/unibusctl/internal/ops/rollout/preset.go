@@ -9,8 +9,10 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/internal/wording"
@@ -21,6 +23,7 @@ import (
 type preset struct {
 	steps []Step // in order; the nodes without a step are left alone
 	gate  presetGate
+	log   *operation.Log // identifies the operator in the record of a rollback
 
 	usesSSH bool // otherwise the servers can only be reloaded, over NATS
 
@@ -50,7 +53,7 @@ type presetDriver struct {
 func (d presetDriver) Facts(context.Context) (Facts, error) { return d.facts, nil }
 
 // planPreset returns the rollout that carries out p on the given nodes.
-func planPreset(ctx context.Context, g *HealthGate, all []NodeFacts, p *preset) (*presetRun, error) {
+func planPreset(ctx context.Context, g *gate.Gate, all []NodeFacts, p *preset) (*presetRun, error) {
 	files := &stagedFiles{nodes: all, backupID: remote.BackupID(g.Now())}
 	for _, n := range all {
 		files.hosts = append(files.hosts, n.Host)
@@ -58,9 +61,9 @@ func planPreset(ctx context.Context, g *HealthGate, all []NodeFacts, p *preset) 
 
 	var services Services = &files.sshServices
 	if !p.usesSSH {
-		services = natsServices{g.endpoints}
+		services = natsServices{g.Reach}
 	}
-	r, err := plan(ctx, g, presetDriver{files, services, Facts{Nodes: all, preset: p}})
+	r, err := New(ctx, g, presetDriver{files, services, Facts{Nodes: all, preset: p}})
 	if err != nil {
 		return nil, err
 	}
@@ -104,33 +107,22 @@ func (p *presetRun) withdrawNATSConf(ctx context.Context, undone *RolledBack) er
 		return err
 	}
 
-	o := deploy.Options{Inventory: p.Inventory, SSHConfig: p.Access.SSHConfig, Operator: p.Log.Operator(ctx)}
+	o := deploy.Options{Inventory: p.Inventory, SSHConfig: p.Access.SSHConfig, Operator: p.facts.preset.log.Operator(ctx)}
 	return deploy.RecordRestoredNATSConf(ctx, p.Console, o, p.files.lock, *p.facts.node(undone.Node).OutdatedNATSConf)
 }
 
 // examineStaged checks the nats-server files on a node's disk, which its server is about to load. It returns them with
 // what the server runs now.
-func (g *HealthGate) examineStaged(ctx context.Context, h *remote.Host) (n NodeFacts, err error) {
+func examineStaged(ctx context.Context, g *gate.Gate, h *remote.Host) (n NodeFacts, err error) {
 	n.Host = h
-	n.Running, _ = g.endpoints.VarzOf(ctx, h.Node) // the server may be down, or its certificate may have expired
-	if h.IsLocal() {                               // a directory has no node script
-		return n, nil
-	}
-
-	if n.conf, err = deploy.ReadServerConf(ctx, h, n.Running); err != nil {
+	if n.conf, n.Running, err = g.ReadServerConf(ctx, h); err != nil || n.conf == nil {
 		return n, err
 	}
 	n.IsLocalConfEdited = n.conf.IsLocalConfEdited
 	if slices.Contains(n.conf.Edits(), nodeconf.CommonFile) {
 		n.OutdatedNATSConf = new(n.conf.LoadedNATSConf())
 	}
-	return n, n.conf.Check(ctx, g.Console, g.inventory)
-}
-
-// CheckServerConf returns an error if node h's server must not load the files on its disk.
-func (g *HealthGate) CheckServerConf(ctx context.Context, h *remote.Host) error {
-	_, err := g.examineStaged(ctx, h)
-	return err
+	return n, nil
 }
 
 // presetPlan returns the plan with the preset's steps. It leaves it to the gate to decide whether the cluster can spare
@@ -215,7 +207,7 @@ func (r *Rollout) reloadStaged(ctx context.Context, s Step, load *serverLoad) er
 	}
 
 	// These checks apply even after a failure, which they may explain.
-	linksErr := closeLinksSince(ctx, r.Console, r.endpoints, before.varz, varz)
+	linksErr := closeLinksSince(ctx, r.Console, r.Reach, before.varz, varz)
 	if _, isRolledBack := errors.AsType[*RolledBack](loadErr); isRolledBack {
 		return errors.Join(loadErr, linksErr)
 	}
@@ -235,7 +227,7 @@ func (r *Rollout) waitAfterReload(ctx context.Context, load *serverLoad) error {
 	if r.facts.preset.gate == allHealthy {
 		return r.waitUntilHealthyAfter(ctx, load)
 	}
-	return pollUntilOK(ctx, recoveryTimeout, r.endpoints.AllReady)
+	return pollUntilOK(ctx, recoveryTimeout, r.Reach.AllReady)
 }
 
 // observation is what the servers report before a reload.
@@ -249,7 +241,7 @@ func (r *Rollout) observe(ctx context.Context, h *remote.Host) (o observation, e
 	if o.varz, err = r.varzOf(ctx, h); err != nil {
 		return o, err
 	}
-	if o.servers, err = listServers(ctx, r.endpoints, len(r.facts.Nodes)); err != nil {
+	if o.servers, err = listServers(ctx, r.Reach, len(r.facts.Nodes)); err != nil {
 		return o, err
 	}
 	o.accounts, err = r.SurveyAccounts(ctx)
@@ -269,11 +261,11 @@ func (r *Rollout) checkAccountsSince(ctx context.Context, s Step, before bus.App
 	}
 
 	inventory.WarnOfIndirectShares(r.Console, sharesAnywhere(before), sharesOn(after, s.Node))
-	WarnOfDeletions(ctx, r.Console, r.endpoints, r.nodeNames(), inventory.SharesNotIn(sharesAnywhere(before), sharesOn(after, s.Node)))
+	WarnOfDeletions(ctx, r.Console, r.Reach, r.NodeNames(), inventory.SharesNotIn(sharesAnywhere(before), sharesOn(after, s.Node)))
 	if err := cmp.Or(checkNoAccountLost(s.Node, before, after), checkLoadedShares(s.Node, before, after)); err != nil {
 		return err
 	}
-	return checkLoadedAccounts(ctx, r.Live, r.endpoints, before, after)
+	return checkLoadedAccounts(ctx, r.Live, r.Reach, before, after)
 }
 
 // checkHarmfulReload returns an error if a reload has changed the node's cluster name or lowered its max_payload.

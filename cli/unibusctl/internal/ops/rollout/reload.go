@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/dialog"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
@@ -85,10 +86,10 @@ func listServers(ctx context.Context, reach nodes.Reach, expected int) ([]sys.Se
 
 // reloadEach reloads the servers in toReload one at a time, and prints the results. running lists all running servers.
 func reloadEach(ctx context.Context, c dialog.Console, o Options, toReload []string, running []sys.Server) error {
-	g := &HealthGate{Console: c, Options: o, inventory: &inventory.Inventory{}, endpoints: o.Endpoints}
+	g := &gate.Gate{Console: c, Options: o.Options, Cluster: &inventory.Inventory{}, Reach: o.Endpoints}
 	var all []NodeFacts
 	for _, s := range running {
-		g.inventory.Nodes = append(g.inventory.Nodes, inventory.Node{Name: s.Name})
+		g.Cluster.Nodes = append(g.Cluster.Nodes, inventory.Node{Name: s.Name})
 		varz, err := natsServices{o.Endpoints}.varz(ctx, s.Name)
 		if err != nil {
 			return err
@@ -109,7 +110,7 @@ func reloadEach(ctx context.Context, c dialog.Console, o Options, toReload []str
 	if r.facts.accountsErr != nil {
 		return r.facts.accountsErr
 	}
-	defer reportSharesSince(ctx, c, o.Endpoints, g.nodeNames(), r.facts.accounts)
+	defer reportSharesSince(ctx, g, r.facts.accounts)
 
 	results := []reloadResult{}
 	p.around = func(_ context.Context, _ Step, do func() error) error {

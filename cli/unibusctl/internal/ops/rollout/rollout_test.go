@@ -9,17 +9,16 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/clierr"
-	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/natsd/sys"
 )
 
 // If a rollout stops, its error keeps the exit code of the cause and gives the
 // command that continues.
 func TestStoppedRolloutGivesResumeCommand(t *testing.T) {
 	reason := bus.E(bus.Unavailable, "cannot continue: n2 is not ready")
-	err := withResumeHint(reason, "n2", "n2", "restart", Options{Inventory: "nodes.env", Endpoints: nodes.Reach{SysSeed: "sys.nk"}})
+	err := withResumeHint(reason, "n2", "n2", "restart", gate.Options{Inventory: "nodes.env", Endpoints: nodes.Reach{SysSeed: "sys.nk"}})
 	var e *bus.Error
 	if !errors.As(err, &e) || clierr.ExitCode(err) != clierr.ExitUnavailable ||
 		!strings.Contains(err.Error(), "n2 is not ready") ||
@@ -42,28 +41,6 @@ func TestRolloutStopsAtTheFirst(t *testing.T) {
 	})
 	if bus.CodeOf(err) != bus.Unavailable || !slices.Equal(touched, []string{"n1", "n3"}) || !strings.Contains(err.Error(), "stopped at n3") {
 		t.Errorf("touched %q: %v", touched, err)
-	}
-}
-
-// The gate stays closed while a server still fills any store, that of a room too. Only
-// the node that is changed next may be incomplete or silent.
-func TestGateNeedsCompleteStores(t *testing.T) {
-	inv := &inventory.Inventory{Nodes: []inventory.Node{{Name: "n1"}, {Name: "n2"}, {Name: "n3"}}}
-	filling := []sys.StoreFault{{Stream: "ROOM_ops", Detail: "JetStream stream 'BUS > ROOM_ops' is not current: stream catching up"}}
-	for name, c := range map[string]struct {
-		stores       map[string][]sys.StoreFault
-		except, want string
-	}{
-		"all complete":                 {map[string][]sys.StoreFault{"n1": nil, "n2": nil, "n3": nil}, "", ""},
-		"a room is being filled":       {map[string][]sys.StoreFault{"n1": nil, "n2": nil, "n3": filling}, "", "n3 is not complete: JetStream stream 'BUS > ROOM_ops'"},
-		"that of the next node":        {map[string][]sys.StoreFault{"n1": nil, "n2": nil, "n3": filling}, "n3", ""},
-		"another one as the next node": {map[string][]sys.StoreFault{"n1": nil, "n2": filling}, "n3", "n2 is not complete"},
-		"a silent server":              {map[string][]sys.StoreFault{"n1": nil, "n3": nil}, "", "the server of n2 does not answer"},
-		"the next node is silent":      {map[string][]sys.StoreFault{"n1": nil, "n3": nil}, "n2", ""},
-	} {
-		if got := describeIncompleteStore(inv, c.stores, c.except); !strings.Contains(got, c.want) || (c.want == "" && got != "") {
-			t.Errorf("%s: %q, want %q", name, got, c.want)
-		}
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/serverlog"
@@ -73,7 +74,7 @@ func (l *serverLoad) pollInterval() time.Duration {
 	if l.isRoutine {
 		return recoveryPollInterval
 	}
-	return gatePollInterval
+	return gate.PollInterval
 }
 
 // begin reloads or restarts the server without waiting for the outcome. It records the expected configuration digest
@@ -187,7 +188,7 @@ func (l *serverLoad) gracePeriod(problem error) time.Duration {
 	case errors.Is(problem, errServerExited):
 		return 0
 	case !l.isReload():
-		return cmp.Or(l.GateTimeout, defaultStallTimeout)
+		return cmp.Or(l.GateTimeout, gate.DefaultStallTimeout)
 	case errors.Is(problem, errNotLoaded):
 		return reloadTimeout
 	case l.isRoutine:
@@ -214,7 +215,7 @@ func (l *serverLoad) checkServing(ctx context.Context) error {
 	if l.skipsReadiness {
 		return nil
 	}
-	if why := l.whyNotReady(ctx, l.host); why != "" {
+	if why := l.WhyNotReady(ctx, l.host); why != "" {
 		return errors.New(why)
 	}
 	return nil
@@ -265,7 +266,7 @@ func (l *serverLoad) undo(ctx context.Context) error {
 
 		// Stop here if the reload has worked. Also stop, with its error, if any other node isn't ready: the cluster may
 		// then depend on this server, so it must not be restarted.
-		if err == nil || l.without(l.host.Name).endpoints.AllReady(ctx) != nil {
+		if err == nil || l.Without(l.host.Name).Reach.AllReady(ctx) != nil {
 			return err
 		}
 	}

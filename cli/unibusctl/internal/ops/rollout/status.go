@@ -56,3 +56,13 @@ func PortCertificates(ctx context.Context, ports []remote.Port, dir pki.Dir, tim
 func errorRow(source string, err error) pki.CertStatus {
 	return pki.CertStatus{Source: source, Role: "unknown", Severity: diag.Unknown, Note: err.Error()}
 }
+
+// describeStaleCerts describes how the certificates that a running server uses differ from the files on its disk. It
+// returns "" if they are the same.
+func describeStaleCerts(ctx context.Context, inv *inventory.Inventory, h *remote.Host) (string, error) {
+	s, err := readCertState(ctx, inv, h)
+	if err != nil {
+		return "", err
+	}
+	return s.StaleServerCerts(), nil
+}

@@ -6,7 +6,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // This file carries out one node's step: it waits until the cluster can spare the node, reloads or restarts it, and
@@ -97,7 +99,7 @@ func (r *Rollout) restart(ctx context.Context, s Step) error {
 // error names the edited file.
 func (r *Rollout) waitUntilHealthyAfter(ctx context.Context, load *serverLoad) error {
 	err := r.WaitUntilHealthy(ctx, "" /* exceptNode */)
-	if err != nil && !load.isRoutine && r.whyNotReady(ctx, load.host) != "" {
+	if err != nil && !load.isRoutine && r.WhyNotReady(ctx, load.host) != "" {
 		return load.failure(ctx, err)
 	}
 	return err
@@ -112,7 +114,7 @@ func (r *Rollout) waitUntilSpareable(ctx context.Context, load *serverLoad) erro
 	if !load.mayStopServer() {
 		return nil
 	}
-	return r.checkSafeToStop(ctx, load.host.Name)
+	return r.CheckSafeToStop(ctx, load.host.Name)
 }
 
 // waitForOthers waits until the nodes are as healthy as the load needs them to be.
@@ -122,7 +124,7 @@ func (r *Rollout) waitForOthers(ctx context.Context, load *serverLoad) error {
 	case !load.isReload(), p != nil && p.gate == allHealthy:
 		return r.WaitUntilHealthy(ctx, load.host.Name)
 	case p != nil:
-		return pollUntilOK(ctx, recoveryTimeout, r.endpoints.AllReady)
+		return pollUntilOK(ctx, recoveryTimeout, r.Reach.AllReady)
 	case load.isRoutine: // a reload of generated files doesn't take the node out of service
 		return nil
 	case load.skipsReadiness: // the node is already out of service
@@ -141,7 +143,7 @@ func (r *Rollout) waitForOthers(ctx context.Context, load *serverLoad) error {
 
 // checkCertificatesLoaded returns an error unless a node's server uses the certificates on its disk.
 func (r *Rollout) checkCertificatesLoaded(ctx context.Context, h *remote.Host) error {
-	staleCerts, err := r.describeStaleCerts(ctx, h)
+	staleCerts, err := describeStaleCerts(ctx, r.Cluster, h)
 	if err != nil || staleCerts == "" {
 		return err
 	}
@@ -157,5 +159,17 @@ func (r *Rollout) waitForCertificates(ctx context.Context, s Step) error {
 	if err != nil {
 		return err
 	}
-	return pollUntilOK(ctx, certLoadTimeout, func(ctx context.Context) error { return checkServedCerts(ctx, r.inventory, h, onDisk) })
+	return pollUntilOK(ctx, certLoadTimeout, func(ctx context.Context) error { return checkServedCerts(ctx, r.Cluster, h, onDisk) })
+}
+
+// waitUntilReady waits up to recoveryTimeout for the node to be ready. It returns "" on success, and otherwise the
+// reason why it isn't.
+func (r *Rollout) waitUntilReady(ctx context.Context, h *remote.Host) string {
+	ctx, cancel := context.WithTimeout(ctx, recoveryTimeout)
+	defer cancel()
+	for {
+		if why := r.WhyNotReady(ctx, h); why == "" || stream.Pause(ctx, gate.PollInterval) != nil {
+			return why
+		}
+	}
 }

@@ -9,11 +9,11 @@ import (
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/wording"
 )
@@ -24,8 +24,8 @@ type Successor struct{ Node, Login string }
 // Options describes a replacement of two nodes.
 type Options struct {
 	Successors [2]Successor
-	Cluster    rollout.Options // how to reach the cluster
-	Files      deploy.Options  // what to install on the new hosts
+	Cluster    gate.Options   // how to reach the cluster
+	Files      deploy.Options // what to install on the new hosts
 	Sources    deploy.Sources
 
 	DryRun               bool
@@ -50,7 +50,7 @@ type Result struct {
 type replacement struct {
 	dialog.Console
 	options   Options
-	gate      *rollout.HealthGate
+	gate      *gate.Gate
 	inventory *inventory.Inventory
 	reach     nodes.Reach
 
@@ -93,14 +93,14 @@ func Replace(ctx context.Context, c dialog.Console, o Options) error {
 
 // newReplacement reads the inventory, and divides its nodes into the survivor and the new hosts. It contacts none.
 func newReplacement(ctx context.Context, c dialog.Console, o Options) (*replacement, error) {
-	o.Cluster.StallTimeout = rollout.NewNodeTimeout
-	gate, err := rollout.NewHealthGate(c, o.Cluster)
+	o.Cluster.StallTimeout = gate.NewNodeTimeout
+	g, err := gate.Open(c, o.Cluster)
 	if err != nil {
 		return nil, err
 	}
 
-	r := &replacement{Console: c, options: o, gate: gate}
-	r.inventory, r.reach = gate.Cluster()
+	r := &replacement{Console: c, options: o, gate: g}
+	r.inventory, r.reach = g.Cluster, g.Reach
 	if err := checkSuccessors(r.inventory, o.Successors); err != nil {
 		return nil, err
 	}

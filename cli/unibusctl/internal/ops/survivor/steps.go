@@ -10,10 +10,10 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/install"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -150,7 +150,7 @@ func (r *replacement) startSurvivor(ctx context.Context, lock remote.Lock, f fac
 	if _, err := lock.On(r.survivor).Change(ctx, "survivor_start"); err != nil {
 		return err
 	}
-	store, err := r.waitForSurvivor(ctx, rollout.NewNodeTimeout)
+	store, err := r.waitForSurvivor(ctx, gate.NewNodeTimeout)
 	if err != nil {
 		return err
 	}
@@ -243,7 +243,7 @@ func (r *replacement) finish(ctx context.Context, lock remote.Lock, recorded rec
 
 // waitUntilHealthy waits until all nodes are ready, and the new ones have copied the data.
 func (r *replacement) waitUntilHealthy(ctx context.Context) error {
-	if err := r.poll(ctx, rollout.NewNodeTimeout, r.reach.AllReady); err != nil {
+	if err := r.poll(ctx, gate.NewNodeTimeout, r.reach.AllReady); err != nil {
 		return err
 	}
 	return r.gate.WaitUntilHealthy(ctx, "" /* exceptNode */)

@@ -17,6 +17,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/gitguard"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/leftovers"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
@@ -24,7 +25,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/wording"
 )
@@ -36,7 +36,7 @@ type TargetHosts struct {
 	Bin, Units string // as in deploy.Sources
 	Dead       string // a moved node whose previous host is permanently switched off; may be empty
 
-	IgnoresIncomplete bool // as in rollout.Options
+	IgnoresIncomplete bool // as in gate.Options
 }
 
 // Move describes the move of one node to its own host.
@@ -199,7 +199,7 @@ func (g *growth) moveAll(ctx context.Context, lock remote.Lock) error {
 		g.Infof("%s: moving to %s", h.Name, h.SSH)
 		err := g.switchOver(ctx, lock, h)
 		if err == nil {
-			err = g.waitUntilReady(ctx, rollout.NewNodeTimeout, g.hosts[i+1:])
+			err = g.waitUntilReady(ctx, gate.NewNodeTimeout, g.hosts[i+1:])
 		}
 		if err != nil {
 			return g.withResumeHint(err, h)
@@ -292,7 +292,7 @@ func (g *growth) retireAsOwner(successor inventory.Node) error {
 // all data. upcomingHosts are the hosts whose turn is still to come. stallTimeout limits how long copying may make no
 // progress, and 0 selects the default.
 func (g *growth) waitUntilReady(ctx context.Context, stallTimeout time.Duration, upcomingHosts []*remote.Host) error {
-	_, err := rollout.WaitHealthy(ctx, g.Console, rollout.Options{
+	_, err := gate.WaitHealthy(ctx, g.Console, gate.Options{
 		Inventory: g.Inventory.Path, GateTimeout: g.Invoked().Timeout, StallTimeout: stallTimeout, Live: g.Live, WaitsForAccounts: true,
 		// A stream with just one complete replica is a danger only if we are going to stop another node. So ignore such
 		// streams if the operator says so, or if all upcoming hosts have their nodes already (none is still waiting).

@@ -1,4 +1,4 @@
-package rollout
+package gate
 
 import (
 	"cmp"
@@ -30,7 +30,7 @@ type accountsWait struct {
 
 func newAccountsWait(now time.Time, o Options) *accountsWait {
 	return &accountsWait{
-		copyWait: newCopyWait(now), began: now, timeout: cmp.Or(o.GateTimeout, o.StallTimeout, defaultStallTimeout),
+		copyWait: newCopyWait(now), began: now, timeout: cmp.Or(o.GateTimeout, o.StallTimeout, DefaultStallTimeout),
 		restartsOnProgress: o.GateTimeout == 0, isStrict: o.WaitsForAccounts,
 	}
 }

@@ -1,4 +1,4 @@
-package rollout
+package gate
 
 import (
 	"cmp"
@@ -20,39 +20,53 @@ import (
 	"unibus.internal/internal/wording"
 )
 
-// defaultStallTimeout is the default limit on waiting for the cluster to be healthy after a node restarts. It allows the server
+// DefaultStallTimeout is the default limit on waiting for the cluster to be healthy after a node restarts. It allows the server
 // to catch up, the streams to elect leaders, and the services to renew their leases. It restarts whenever a node makes
 // progress in copying replicas.
-const defaultStallTimeout = 120 * time.Second
+const DefaultStallTimeout = 120 * time.Second
 
-// gatePollInterval is the pause between two checks of a cluster that is not healthy yet.
-const gatePollInterval = 500 * time.Millisecond
+// PollInterval is the pause between two checks of a cluster that is not healthy yet.
+const PollInterval = 500 * time.Millisecond
 
-// HealthGate runs the readiness check (the "gate"), which decides whether the cluster is healthy enough to take the
-// next node down. It also holds the inventory and connection settings that the commands in this package and
-// in package resync share.
-type HealthGate struct {
-	dialog.Console
-	Options
-	inventory *inventory.Inventory
-	endpoints nodes.Reach // limited to the inventory's nodes, so that no other server can pass the health check
+// Options says how to connect to the nodes, and how long to wait for the cluster to be healthy.
+type Options struct {
+	Inventory string // path of the inventory file
+	Access    remote.Access
 
-	timeoutText string // if set, the start of the error message after a timeout
-	readdressed string // the node that may present a certificate for its old address until it restarts
+	Endpoints    nodes.Reach   // only CA and seeds are used; the URLs come from the inventory
+	GateTimeout  time.Duration // if set, a fixed limit on each wait for a healthy cluster
+	StallTimeout time.Duration // otherwise, how long such a wait may last without copy progress; 0 means 120 s
+	Live         doctor.OpenLiveFunc
+
+	WaitsForAccounts  bool // the readiness check fails while any application stream has a lagging replica
+	ToleratesDamage   bool // the readiness check passes although nodes report corrupt replicas
+	IgnoresIncomplete bool // a node may be stopped although it has the only complete copy of a stream
 }
 
-// NewHealthGate reads the inventory, and returns a HealthGate for its nodes.
-func NewHealthGate(c dialog.Console, o Options) (*HealthGate, error) {
+// Gate runs the readiness check (the "gate"), which decides whether the cluster is healthy enough to take the
+// next node down. It also holds the inventory and connection settings for the commands that use it.
+type Gate struct {
+	dialog.Console
+	Options
+	Cluster *inventory.Inventory
+	Reach   nodes.Reach // limited to the inventory's nodes, so that no other server can pass the health check
+
+	timeoutText string // if set, the start of the error message after a timeout
+	Readdressed string // the node that may present a certificate for its old address until it restarts
+}
+
+// Open reads the inventory, and returns a Gate for its nodes.
+func Open(c dialog.Console, o Options) (*Gate, error) {
 	inv, err := inventory.Read(o.Inventory)
 	if err != nil {
 		return nil, err
 	}
-	return NewGate(c, o, inv), nil
+	return New(c, o, inv), nil
 }
 
-// NewGate returns a HealthGate for the nodes of inv.
-func NewGate(c dialog.Console, o Options, inv *inventory.Inventory) *HealthGate {
-	return &HealthGate{Console: c, Options: o, inventory: inv, endpoints: o.Endpoints.ForInventory(inv)}
+// New returns a Gate for the nodes of inv.
+func New(c dialog.Console, o Options, inv *inventory.Inventory) *Gate {
+	return &Gate{Console: c, Options: o, Cluster: inv, Reach: o.Endpoints.ForInventory(inv)}
 }
 
 // readinessStatus is the result of one round of the readiness check.
@@ -69,8 +83,8 @@ type readinessStatus struct {
 // exceptNode may be down, because it is the next to be changed.
 //
 // A problem that may clear up is returned in the status's waitReason. An error means that waiting won't help.
-func (g *HealthGate) checkNodes(ctx context.Context, exceptNode string) (readinessStatus, error) {
-	health, err := g.endpoints.Health(ctx)
+func (g *Gate) checkNodes(ctx context.Context, exceptNode string) (readinessStatus, error) {
+	health, err := g.Reach.Health(ctx)
 	if err != nil {
 		return readinessStatus{}, err
 	}
@@ -78,7 +92,7 @@ func (g *HealthGate) checkNodes(ctx context.Context, exceptNode string) (readine
 	// Go through the nodes. For each, the first matching case applies.
 	isExceptNodeDown := false
 	for i, n := range health {
-		name := g.inventory.Nodes[i].Name
+		name := g.Cluster.Nodes[i].Name
 		switch {
 		case n.Ready && n.Node != name:
 			return readinessStatus{waitReason: fmt.Sprintf("at the address of %s another node answers: %s", name, wording.Quote(n.Node))}, nil
@@ -88,7 +102,7 @@ func (g *HealthGate) checkNodes(ctx context.Context, exceptNode string) (readine
 		case n.Ready: // all is well
 		// This run changes the address of exceptNode, so its certificate is expected to be rejected. That must be
 		// tested before the next case.
-		case name == exceptNode && name == g.readdressed:
+		case name == exceptNode && name == g.Readdressed:
 			isExceptNodeDown = true
 		case n.Hint != "": // a hint is set if the node's certificate is rejected, which waiting does not fix
 			return readinessStatus{}, bus.E(bus.Unavailable, "%s is not ready: %s", name, n.Error).WithHint("%s", bus.ShellLiteral(n.Hint))
@@ -105,11 +119,11 @@ func (g *HealthGate) checkNodes(ctx context.Context, exceptNode string) (readine
 	}
 
 	// Check unibus's own streams.
-	streams, err := g.endpoints.Streams(ctx)
+	streams, err := g.Reach.Streams(ctx)
 	if err != nil {
 		return readinessStatus{waitReason: "the streams do not answer: " + err.Error()}, nil // keep waiting rather than fail
 	}
-	writeErrors := g.endpoints.ProbeWrites(ctx)
+	writeErrors := g.Reach.ProbeWrites(ctx)
 	verdict := nodes.EvaluateHealth(health, streams, writeErrors)
 
 	// A warning means that a node or a replica is missing, which is expected if exceptNode is down.
@@ -136,7 +150,7 @@ func (g *HealthGate) checkNodes(ctx context.Context, exceptNode string) (readine
 //
 // wait tracks the replicas' progress from one call to the next, even while something else blocks the check. ctx has a
 // timeout that starts over whenever there is progress.
-func (g *HealthGate) checkReplicas(ctx context.Context, status readinessStatus, wait *accountsWait, exceptNode string) (readinessStatus, error) {
+func (g *Gate) checkReplicas(ctx context.Context, status readinessStatus, wait *accountsWait, exceptNode string) (readinessStatus, error) {
 	if status.isNodeDown {
 		wait.interrupt() // replicas can't be expected to advance meanwhile, so this time isn't counted as a stall
 		return status, nil
@@ -160,8 +174,8 @@ func (g *HealthGate) checkReplicas(ctx context.Context, status readinessStatus, 
 	// Application streams are evaluated only once everything else is healthy. Until then, just add any copy progress to
 	// the reason.
 	status.waitReason = cmp.Or(status.waitReason,
-		describeIncompleteStore(g.inventory, survey.storeFaults, exceptNode),
-		survey.describeUnresponsive(g.inventory, exceptNode))
+		describeIncompleteStore(g.Cluster, survey.storeFaults, exceptNode),
+		survey.describeUnresponsive(g.Cluster, exceptNode))
 	if status.waitReason != "" {
 		wait.interrupt()
 		if progress := describeCopy(lagging, now.Sub(wait.lastCopiedAt) >= accountsGracePeriod /* stalled */); progress != "" {
@@ -187,13 +201,13 @@ func (g *HealthGate) checkReplicas(ctx context.Context, status readinessStatus, 
 }
 
 // StoreFaults asks each server for the problems of its JetStream store, and returns them by node name.
-func (g *HealthGate) StoreFaults(ctx context.Context) (map[string][]sys.StoreFault, error) {
-	nc, err := g.endpoints.DialSys(ctx)
+func (g *Gate) StoreFaults(ctx context.Context) (map[string][]sys.StoreFault, error) {
+	nc, err := g.Reach.DialSys(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer nc.Close()
-	return sys.StoreFaults(ctx, nc, len(g.inventory.Nodes))
+	return sys.StoreFaults(ctx, nc, len(g.Cluster.Nodes))
 }
 
 // describeIncompleteStore describes the first node, other than exceptNode, whose server doesn't respond or reports a
@@ -215,7 +229,7 @@ func describeIncompleteStore(inv *inventory.Inventory, stores map[string][]sys.S
 
 // WaitUntilHealthy waits until the cluster passes the readiness check, ignoring exceptNode. It is waitForGate without
 // the returned warnings.
-func (g *HealthGate) WaitUntilHealthy(ctx context.Context, exceptNode string) error {
+func (g *Gate) WaitUntilHealthy(ctx context.Context, exceptNode string) error {
 	_, err := g.waitForGate(ctx, exceptNode)
 	return err
 }
@@ -225,10 +239,10 @@ func (g *HealthGate) WaitUntilHealthy(ctx context.Context, exceptNode string) er
 //
 // The check has four parts: the nodes are ready, their replicas have caught up, the nodes have finished comparing their
 // replicas' message counts, and the doctor checks pass.
-func (g *HealthGate) waitForGate(ctx context.Context, exceptNode string) (warnings []string, err error) {
+func (g *Gate) waitForGate(ctx context.Context, exceptNode string) (warnings []string, err error) {
 	// Normally this timeout starts over whenever a node makes progress in copying replicas. If the operator has set a
 	// fixed limit (g.GateTimeout), WithWaitTimeout uses that instead.
-	ctx, cancel := g.WithWaitTimeout(ctx, cmp.Or(g.StallTimeout, defaultStallTimeout))
+	ctx, cancel := g.WithWaitTimeout(ctx, cmp.Or(g.StallTimeout, DefaultStallTimeout))
 	defer cancel()
 
 	appWait := newAccountsWait(g.Now(), g.Options)
@@ -259,7 +273,7 @@ func (g *HealthGate) waitForGate(ctx context.Context, exceptNode string) (warnin
 		// The doctor checks run last. They may fail at first, because a killed service keeps its lease for a few
 		// seconds, and access changes wait for that lease.
 		if status.waitReason == "" {
-			if err = g.runDoctor(ctx, exceptNode); err == nil {
+			if err = g.RunDoctor(ctx, exceptNode); err == nil {
 				for _, warning := range status.warnings {
 					g.Infof("WARNING: %s", warning)
 				}
@@ -275,7 +289,7 @@ func (g *HealthGate) waitForGate(ctx context.Context, exceptNode string) (warnin
 				g.Infof("waiting until the cluster is healthy: %s", status.waitReason)
 			}
 		}
-		if stream.Pause(ctx, gatePollInterval) != nil {
+		if stream.Pause(ctx, PollInterval) != nil {
 			return nil, g.timeoutError(lastStatus, appWait.isAdvancing(g.Now()))
 		}
 	}
@@ -283,7 +297,7 @@ func (g *HealthGate) waitForGate(ctx context.Context, exceptNode string) (warnin
 
 // timeoutError returns the error for a readiness check that timed out. last is the latest complete result. isAdvancing
 // means that a node is copying replicas and only needs more time.
-func (g *HealthGate) timeoutError(last readinessStatus, isAdvancing bool) error {
+func (g *Gate) timeoutError(last readinessStatus, isAdvancing bool) error {
 	outcome := cmp.Or(g.timeoutText, "the cluster has not become healthy in time")
 	switch {
 	case last.waitReason == "":
@@ -294,13 +308,13 @@ func (g *HealthGate) timeoutError(last readinessStatus, isAdvancing bool) error 
 			"so that it waits for as long as copying makes progress")
 	}
 	return bus.E(bus.Unavailable, "%s: %s", outcome, cmp.Or(last.timeoutReason, last.waitReason)).
-		WithHint("unibusctl doctor --inventory %s", g.inventory.Path)
+		WithHint("unibusctl doctor --inventory %s", g.Cluster.Path)
 }
 
-// runDoctor runs the checks of `unibusctl doctor`, and returns an error for the first failure that isn't caused by
+// RunDoctor runs the checks of `unibusctl doctor`, and returns an error for the first failure that isn't caused by
 // exceptNode being down. Warnings don't count.
-func (g *HealthGate) runDoctor(ctx context.Context, exceptNode string) error {
-	options := doctor.Options{Reach: g.endpoints, Inventory: g.inventory, Access: g.Access, Live: g.Live, Now: g.Now}
+func (g *Gate) RunDoctor(ctx context.Context, exceptNode string) error {
+	options := doctor.Options{Reach: g.Reach, Inventory: g.Cluster, Access: g.Access, Live: g.Live, Now: g.Now}
 	ctx, cancel := options.ApplyTimeLimit(ctx)
 	defer cancel()
 
@@ -317,31 +331,31 @@ func (g *HealthGate) runDoctor(ctx context.Context, exceptNode string) error {
 }
 
 // HealthOf returns the /healthz response of the named node, which must be in the inventory.
-func (g *HealthGate) HealthOf(ctx context.Context, node string) (nodes.Health, error) {
-	health, err := g.endpoints.Health(ctx)
+func (g *Gate) HealthOf(ctx context.Context, node string) (nodes.Health, error) {
+	health, err := g.Reach.Health(ctx)
 	if err != nil {
 		return nodes.Health{}, err
 	}
-	if !g.knowsAddresses() {
+	if !g.KnowsAddresses() {
 		i := slices.IndexFunc(health, func(h nodes.Health) bool { return h.Node == node })
 		if i < 0 {
 			return nodes.Health{}, bus.E(bus.Unavailable, "node %s does not answer", node)
 		}
 		return health[i], nil
 	}
-	return health[slices.IndexFunc(g.inventory.Nodes, func(n inventory.Node) bool { return n.Name == node })], nil
+	return health[slices.IndexFunc(g.Cluster.Nodes, func(n inventory.Node) bool { return n.Name == node })], nil
 }
 
-// whyNotReady returns the reason why the node's /healthz isn't ready, or "" if it is.
-func (g *HealthGate) whyNotReady(ctx context.Context, h *remote.Host) string {
-	if !g.knowsAddresses() {
-		if err := g.endpoints.AllReady(ctx); err != nil {
+// WhyNotReady returns the reason why the node's /healthz isn't ready, or "" if it is.
+func (g *Gate) WhyNotReady(ctx context.Context, h *remote.Host) string {
+	if !g.KnowsAddresses() {
+		if err := g.Reach.AllReady(ctx); err != nil {
 			return err.Error()
 		}
 		return ""
 	}
 
-	reach := g.endpoints
+	reach := g.Reach
 	reach.API = []string{h.APIURL()}
 	health, err := reach.Health(ctx)
 	switch {
@@ -353,25 +367,12 @@ func (g *HealthGate) whyNotReady(ctx context.Context, h *remote.Host) string {
 	return ""
 }
 
-// waitUntilReady waits up to recoveryTimeout for the node to be ready. It returns "" on success, and otherwise the
-// reason why it isn't.
-func (g *HealthGate) waitUntilReady(ctx context.Context, h *remote.Host) string {
-	ctx, cancel := context.WithTimeout(ctx, recoveryTimeout)
-	defer cancel()
-	for {
-		if why := g.whyNotReady(ctx, h); why == "" || stream.Pause(ctx, gatePollInterval) != nil {
-			return why
-		}
-	}
-}
+// KnowsAddresses reports whether the inventory has more than the nodes' names. "cluster reload" needs no inventory file.
+func (g *Gate) KnowsAddresses() bool { return g.Cluster.Nodes[0].Public != "" }
 
-// knowsAddresses reports whether the inventory has more than the nodes' names. "cluster reload" needs no inventory file.
-func (g *HealthGate) knowsAddresses() bool { return g.inventory.Nodes[0].Public != "" }
-
-// varzOf returns the VARZ of a node's server, over a new connection.
-func (g *HealthGate) varzOf(ctx context.Context, h *remote.Host) (sys.Varz, error) {
-	if !g.knowsAddresses() {
-		return natsServices{g.endpoints}.varz(ctx, h.Name)
-	}
-	return g.endpoints.VarzOf(ctx, h.Node)
+// Without returns a Gate for all nodes except the named one.
+func (g *Gate) Without(node string) *Gate {
+	others := *g.Cluster
+	others.Nodes = slices.DeleteFunc(slices.Clone(others.Nodes), func(n inventory.Node) bool { return n.Name == node })
+	return &Gate{Console: g.Console, Options: g.Options, Cluster: &others, Reach: g.Reach.ForInventory(&others)}
 }

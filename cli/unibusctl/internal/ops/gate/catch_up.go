@@ -1,4 +1,4 @@
-package rollout
+package gate
 
 import (
 	"cmp"
@@ -21,7 +21,7 @@ const stallTimeout = time.Minute
 // WaitForCatchUp waits until a node's server has caught up with its peers, or has copied nothing for stallTimeout. Both
 // count as success. While a server is catching up, its replicas may be missing messages without being corrupt, so
 // comparing them would be misleading.
-func (g *HealthGate) WaitForCatchUp(ctx context.Context, node string) error {
+func (g *Gate) WaitForCatchUp(ctx context.Context, node string) error {
 	ctx, cancel := g.WithWaitTimeout(ctx, NewNodeTimeout)
 	defer cancel()
 
@@ -41,7 +41,7 @@ func (g *HealthGate) WaitForCatchUp(ctx context.Context, node string) error {
 		if log.IsDue(backlog, g.Now()) {
 			g.Infof("waiting until %s has caught up: %s", node, backlog)
 		}
-		if stream.Pause(ctx, gatePollInterval) != nil {
+		if stream.Pause(ctx, PollInterval) != nil {
 			return bus.E(bus.Unavailable, "node %s is still copying data from the other nodes: %s", node, backlog).WithHint("repeat the command later")
 		}
 	}
@@ -68,12 +68,12 @@ func catchUpStatus(node string, faultsByNode map[string][]sys.StoreFault) (backl
 
 // WaitForAppReplica waits until a replica of an application stream is current, or its node has copied nothing for
 // accountsGracePeriod. isStuck is true in the second case. It fails if any server doesn't respond.
-func (g *HealthGate) WaitForAppReplica(ctx context.Context, id copyprogress.ReplicaID) (isStuck bool, err error) {
+func (g *Gate) WaitForAppReplica(ctx context.Context, id copyprogress.ReplicaID) (isStuck bool, err error) {
 	wait := newCopyWait(g.Now())
 	var log WaitLog
 	for {
 		survey, lagging, err := g.pollCopyProgress(ctx, wait, id.Node)
-		reason := survey.describeUnresponsive(g.inventory, "") // "": no node is excepted
+		reason := survey.describeUnresponsive(g.Cluster, "") // "": no node is excepted
 		if err != nil {
 			reason = "the servers do not answer: " + err.Error()
 		}
@@ -91,7 +91,7 @@ func (g *HealthGate) WaitForAppReplica(ctx context.Context, id copyprogress.Repl
 		if log.IsDue(reason, g.Now()) {
 			g.Infof("waiting until %s has caught up: %s", id.Node, reason)
 		}
-		if stream.Pause(ctx, gatePollInterval) != nil {
+		if stream.Pause(ctx, PollInterval) != nil {
 			return false, bus.E(bus.Unavailable, "node %s has not caught up yet: %s", id.Node, reason).WithHint("repeat the command later")
 		}
 	}

@@ -1,4 +1,4 @@
-package rollout
+package gate
 
 import (
 	"context"
@@ -28,13 +28,13 @@ type comparisonWait struct {
 // checkComparisons is the third part of the readiness check. If status has passed so far, it keeps the check waiting
 // while nodes are comparing their replicas with their peers', and adds any resulting warning. It fetches the nodes'
 // health again, because a node can compare a replica only once that replica has caught up.
-func (g *HealthGate) checkComparisons(ctx context.Context, status readinessStatus, wait *comparisonWait, exceptNode string) (readinessStatus, error) {
+func (g *Gate) checkComparisons(ctx context.Context, status readinessStatus, wait *comparisonWait, exceptNode string) (readinessStatus, error) {
 	if status.waitReason != "" {
 		*wait = comparisonWait{} // restarts the timeout for the comparisons
 		return status, nil
 	}
 
-	health, err := g.endpoints.Health(ctx)
+	health, err := g.Reach.Health(ctx)
 	if err != nil {
 		return status, err
 	}
@@ -100,9 +100,9 @@ func checkSuspectReplicas(health []nodes.Health, exceptNode string, isStrict boo
 // RequirePeersComplete returns an error if another node has suspect replicas, which may be missing messages. Erasing
 // node would then leave only one replica that is known to be complete. With --discard-last-copies the check is looser,
 // and counts only a peer that currently asks the others not to restart.
-func (g *HealthGate) RequirePeersComplete(ctx context.Context, node string) error {
-	health, err := g.endpoints.Health(ctx)
-	if reason, _ := checkSuspectReplicas(health, node, !g.DiscardsLastCopies); reason != "" {
+func (g *Gate) RequirePeersComplete(ctx context.Context, node string, discardsLastCopies bool) error {
+	health, err := g.Reach.Health(ctx)
+	if reason, _ := checkSuspectReplicas(health, node, !discardsLastCopies); reason != "" {
 		return bus.E(bus.Unavailable, "it isn't safe to copy data from the other nodes, so "+
 			"node %s cannot be refilled yet: %s", node, reason).WithHint("unibusctl cluster wait")
 	}
@@ -112,11 +112,11 @@ func (g *HealthGate) RequirePeersComplete(ctx context.Context, node string) erro
 // WaitUntilNotSuspect waits until a restarted node is ready, has compared its replicas with its peers', and reports
 // none as suspect (possibly missing messages; health.Doubts). It fails if replicas remain suspect and the node no
 // longer asks others to wait for it.
-func (g *HealthGate) WaitUntilNotSuspect(ctx context.Context, node string) error {
+func (g *Gate) WaitUntilNotSuspect(ctx context.Context, node string) error {
 	lastPrinted := ""
 	wait := newCopyWait(g.Now())
 
-	for stream.Pause(ctx, gatePollInterval) == nil {
+	for stream.Pause(ctx, PollInterval) == nil {
 		_, _, _ = g.pollCopyProgress(ctx, wait, node) // called only to extend ctx's timeout while a copy advances
 
 		switch health, err := g.HealthOf(ctx, node); {

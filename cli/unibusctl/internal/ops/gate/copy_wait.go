@@ -1,4 +1,4 @@
-package rollout
+package gate
 
 import (
 	"context"
@@ -40,7 +40,7 @@ type copyWait struct {
 
 func newCopyWait(now time.Time) *copyWait {
 	return &copyWait{
-		targetSeqs: map[string]uint64{}, addTargetsUntil: now.Add(defaultStallTimeout), lastCopiedAt: now, lastProgressAt: now,
+		targetSeqs: map[string]uint64{}, addTargetsUntil: now.Add(DefaultStallTimeout), lastCopiedAt: now, lastProgressAt: now,
 		isPending: map[copyprogress.ReplicaID]bool{}, hasReceivedMessages: map[copyprogress.ReplicaID]bool{},
 	}
 }
@@ -139,7 +139,7 @@ func (w *copyWait) isAnyBelowTarget(lagging []laggingReplica) bool {
 // pollCopyProgress asks the servers about their replicas, and returns their responses and the replicas that are lagging
 // on node. It records those in wait. If they have made progress, it restarts the timeout that cancels ctx when the work
 // stalls.
-func (g *HealthGate) pollCopyProgress(ctx context.Context, wait *copyWait, node string) (replicaSurvey, []laggingReplica, error) {
+func (g *Gate) pollCopyProgress(ctx context.Context, wait *copyWait, node string) (replicaSurvey, []laggingReplica, error) {
 	survey, err := g.surveyReplicas(ctx)
 	if err != nil {
 		return survey, nil, err

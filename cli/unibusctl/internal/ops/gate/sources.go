@@ -1,6 +1,7 @@
-package rollout
+package gate
 
 import (
+	"cmp"
 	"context"
 	"strings"
 	"time"
@@ -106,18 +107,33 @@ func (s *SourceCheck) verify(ctx context.Context, h *remote.Host) (remote.Verifi
 	}
 }
 
-// verifyJoinSources verifies the checksums on the nodes that the joining host is about to copy from.
-func (a *applyDriver) verifyJoinSources(ctx context.Context, j *joinFacts) error {
-	if j.HasStore { // an interrupted run has done that
-		return nil
+// FindIncompletePeer describes a node, other than the joining one, that has suspect, corrupt or incomplete replicas,
+// or returns "". The joining node could copy that loss. isMoving says that its old server still runs.
+func (g *Gate) FindIncompletePeer(ctx context.Context, joining string, isMoving bool) (string, error) {
+	peers := g.Without(joining)
+	health, err := peers.Reach.Health(ctx)
+	if err != nil {
+		return "", err
 	}
 
-	var sources []*remote.Host
-	for _, n := range a.staging.Nodes() {
-		if n.Host.Name != j.host.Name {
-			sources = append(sources, n.Host)
+	// Look at what the nodes report about themselves. A suspect replica (one that may be missing messages) counts only
+	// if its node asks the others to wait, so drop the mere warning.
+	problem, _ := checkSuspectReplicas(health, "" /* exceptNode */, false /* isStrict */)
+	for _, n := range health {
+		if n.DamagedReplicas > 0 {
+			problem = "damage was found on " + n.Name()
 		}
 	}
-	check := SourceCheck{Console: a.Console, AcceptsDamage: a.AcceptsCorruptSources}
-	return check.Run(ctx, sources)
+
+	// Ask the servers for their faults. StoreFaults expects one response for each node in its receiver's inventory. If
+	// the node is being moved, its old server still runs and responds too, so use the full inventory.
+	responders := peers
+	if isMoving {
+		responders = g
+	}
+	stores, err := responders.StoreFaults(ctx)
+	if err != nil {
+		return "", err
+	}
+	return cmp.Or(problem, describeIncompleteStore(peers.Cluster, stores, "" /* exceptNode */)), nil
 }

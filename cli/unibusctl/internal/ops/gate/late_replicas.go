@@ -1,4 +1,4 @@
-package rollout
+package gate
 
 import (
 	"context"
@@ -67,17 +67,17 @@ type replicaSurvey struct {
 
 // surveyReplicas asks all servers for their stream faults and, if there are any, for how much of each stream they have.
 // A server that doesn't respond is missing from the result's maps.
-func (g *HealthGate) surveyReplicas(ctx context.Context) (survey replicaSurvey, err error) {
-	nc, err := g.endpoints.DialSys(ctx)
+func (g *Gate) surveyReplicas(ctx context.Context) (survey replicaSurvey, err error) {
+	nc, err := g.Reach.DialSys(ctx)
 	if err != nil {
 		return survey, err
 	}
 	defer nc.Close()
 
-	if survey.storeFaults, err = sys.StoreFaults(ctx, nc, len(g.inventory.Nodes)); err != nil {
+	if survey.storeFaults, err = sys.StoreFaults(ctx, nc, len(g.Cluster.Nodes)); err != nil {
 		return survey, err
 	}
-	if survey.accounts, err = sys.AppFaults(ctx, nc, len(g.inventory.Nodes)); err != nil {
+	if survey.accounts, err = sys.AppFaults(ctx, nc, len(g.Cluster.Nodes)); err != nil {
 		return survey, err
 	}
 

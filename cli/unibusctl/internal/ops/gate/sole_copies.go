@@ -1,4 +1,4 @@
-package rollout
+package gate
 
 import (
 	"context"
@@ -17,26 +17,26 @@ import (
 const IgnoreIncompleteFlag = "ignore-incomplete-replicas"
 
 // WaitUntilSpareable waits until the other nodes are healthy, and checks that the node's server may then be stopped.
-func (g *HealthGate) WaitUntilSpareable(ctx context.Context, node string) error {
+func (g *Gate) WaitUntilSpareable(ctx context.Context, node string) error {
 	if err := g.WaitUntilHealthy(ctx, node); err != nil {
 		return err
 	}
-	return g.checkSafeToStop(ctx, node)
+	return g.CheckSafeToStop(ctx, node)
 }
 
-// checkSafeToStop returns an error if one of the named nodes has the only complete copy of an application stream,
+// CheckSafeToStop returns an error if one of the named nodes has the only complete copy of an application stream,
 // unless the operator has overridden this check. It isn't part of the readiness check, because repairs have to pass
 // that too.
-func (g *HealthGate) checkSafeToStop(ctx context.Context, names ...string) error {
+func (g *Gate) CheckSafeToStop(ctx context.Context, names ...string) error {
 	if g.IgnoresIncomplete {
 		return nil
 	}
-	return g.checkSoleCopies(ctx, names, "--"+IgnoreIncompleteFlag)
+	return g.CheckSoleCopies(ctx, names, "--"+IgnoreIncompleteFlag)
 }
 
-// checkSoleCopies returns an error if one of the named nodes has the only complete copy of an application stream, or if
+// CheckSoleCopies returns an error if one of the named nodes has the only complete copy of an application stream, or if
 // that can't be determined. overrideFlag is the flag that the error suggests for skipping the check.
-func (g *HealthGate) checkSoleCopies(ctx context.Context, names []string, overrideFlag string) error {
+func (g *Gate) CheckSoleCopies(ctx context.Context, names []string, overrideFlag string) error {
 	soleCopies, err := g.findSoleCopies(ctx, names)
 	if err != nil {
 		return bus.E(bus.Unavailable, "cannot tell whether a node has the only complete copy of a stream: %w", err).
@@ -47,7 +47,7 @@ func (g *HealthGate) checkSoleCopies(ctx context.Context, names []string, overri
 	}
 
 	d := soleCopies[0]
-	peers := g.without(d.Holder).nodeNames()
+	peers := g.Without(d.Holder).NodeNames()
 	return bus.E(bus.Unavailable, "node %s has the only complete copy of %s, so consumers would skip messages while it is down (%s)",
 		d.Holder, d.Stream, d.Found).
 		WithHint("unibusctl cluster refill %s --stream %s --from %s; then the same for %s. To accept the loss instead, add %s",
@@ -56,14 +56,14 @@ func (g *HealthGate) checkSoleCopies(ctx context.Context, names []string, overri
 
 // findSoleCopies looks for application streams in which one of the nodes in holders has messages that both other
 // replicas are missing. It returns those of the first account that has any.
-func (g *HealthGate) findSoleCopies(ctx context.Context, holders []string) ([]replica.Difference, error) {
-	nc, err := g.endpoints.DialSys(ctx)
+func (g *Gate) findSoleCopies(ctx context.Context, holders []string) ([]replica.Difference, error) {
+	nc, err := g.Reach.DialSys(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer nc.Close()
 
-	servers := sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: g.nodeNames()}
+	servers := sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: g.NodeNames()}
 	survey, err := servers.Run(ctx)
 	if err != nil {
 		return nil, err
