@@ -694,7 +694,7 @@ var core = []Control{
 	},
 	{
 		"apply-not-done", "a share is reported as ended while a node still has it",
-		[]Edit{{"cli/unibusctl/internal/ops/rollout/apply_plan.go", "case len(harmfulChanges) > 0:", "case false:"}},
+		[]Edit{{"cli/unibusctl/internal/ops/rollout/plan.go", "case len(harmfulChanges) > 0:", "case false:"}},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/rollout", Name: "TestEndOfAccessIsNotDoneWithANodeDown", WantMessage: "is reported as done"}},
 	},
 	{
