@@ -3,10 +3,6 @@ package bus
 import "time"
 
 const (
-	// MaxAccessRequests is how many access requests a user can make within AccessRequestTTL. Each may page somebody.
-	MaxAccessRequests = 5
-	// AccessRequestTTL is how long an access request stays pending.
-	AccessRequestTTL = 12 * time.Hour
 	// MaxAccessDuration is the longest duration of access that a user can request.
 	MaxAccessDuration = 30 * 24 * time.Hour
 )
@@ -32,7 +28,7 @@ func (r AccessRequest) Validate() error {
 
 	switch {
 	case r.Role != Reader && r.Role != Writer:
-		return E(Invalid, "the requested role must be reader or writer, not %s", quoteInput(string(r.Role)))
+		return E(Invalid, "the requested role must be reader or writer, not %s", QuoteInput(string(r.Role)))
 	case r.Duration() < time.Minute || r.Duration() > MaxAccessDuration:
 		return E(Invalid, "the requested duration must be 1m to 30d")
 	}

@@ -5,6 +5,9 @@ import (
 	"time"
 )
 
+// The api_*.go files define the JSON documents of the HTTP API. The membership service, the SDK and
+// unibusctl --json share these types, so that they cannot differ. Times are UTC. Lists are never null.
+
 // UserInfo is one user, as the API describes them.
 type UserInfo struct {
 	SignPub   UserKey    `json:"sign_pub" doc:"The Ed25519 public key that identifies this user, in hex."`

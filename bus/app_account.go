@@ -14,7 +14,7 @@ const appAccountPrefix = "APP_"
 func ParseAppAccount(s string) (AppAccount, error) {
 	if !isHandle(s) {
 		return "", E(Invalid, "invalid account name %s: use 1 to 32 characters from a-z 0-9 _ - and start with a letter%s",
-			quoteInput(s), suggestionSuffix(suggestName(s, maxNameLength, isHandle)))
+			QuoteInput(s), suggestionSuffix(suggestName(s, maxNameLength, isHandle)))
 	}
 	return AppAccount(s), nil
 }

@@ -11,10 +11,10 @@ func (r AccountRights) WithExplicitAllowAll() AccountRights {
 	if r.Mode != AccountPatterns || r.IsSubscribeOnly() {
 		return r
 	}
-	if !r.limitsPublishing() && r.Publish.allowsByDefault() {
+	if !r.LimitsPublishing() && r.Publish.AllowsByDefault() {
 		r.Publish.Allow = []string{">"}
 	}
-	if !r.limitsSubscribing() && r.Subscribe.allowsByDefault() {
+	if !r.LimitsSubscribing() && r.Subscribe.AllowsByDefault() {
 		r.Subscribe.Allow = []string{">"}
 	}
 	return r
@@ -24,10 +24,10 @@ func (r AccountRights) WithExplicitAllowAll() AccountRights {
 // [AccountRights.WithExplicitAllowAll].
 func (r AccountRights) WithImplicitAllowAll() AccountRights {
 	implicit := r
-	if !r.limitsPublishing() && r.Publish.listsOnlyAllowAll() {
+	if !r.LimitsPublishing() && r.Publish.listsOnlyAllowAll() {
 		implicit.Publish.Allow = nil
 	}
-	if !r.limitsSubscribing() && r.Subscribe.listsOnlyAllowAll() {
+	if !r.LimitsSubscribing() && r.Subscribe.listsOnlyAllowAll() {
 		implicit.Subscribe.Allow = nil
 	}
 	if implicit.Publish.IsZero() && implicit.Subscribe.IsZero() && !implicit.IsExtended() { // the mode "patterns" needs a rule

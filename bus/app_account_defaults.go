@@ -3,6 +3,9 @@ package bus
 import (
 	"slices"
 	"strings"
+
+	"unibus.internal/bus/wire/lists"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // This file keeps a limited grant away from other clients' traffic, unless the request names that access or the holder
@@ -55,19 +58,19 @@ func (r AccountRights) NeedsDefaults() bool { return r.Mode == AccountSubscribeO
 
 // omitsInbox reports whether r has a preset that receives replies, and says nothing about their inbox.
 func (r AccountRights) omitsInbox() bool {
-	return r.UsesDefaultInbox() && !anyPatternCovers(r.Subscribe.Allow, SharedInbox) && !anyPatternCovers(r.Subscribe.Deny, SharedInbox)
+	return r.UsesDefaultInbox() && !wildcard.AnyCovers(r.Subscribe.Allow, SharedInbox) && !wildcard.AnyCovers(r.Subscribe.Deny, SharedInbox)
 }
 
 // reliesOnSharedInbox reports whether r is a limited grant whose applications may be receiving replies in the shared
 // inbox. A grant that may publish to everything doesn't count: its first preset makes it a new limited grant.
 func (r AccountRights) reliesOnSharedInbox() bool {
-	if r.Mode != AccountPatterns || anyPatternCovers(r.Subscribe.Deny, SharedInbox) {
+	if r.Mode != AccountPatterns || wildcard.AnyCovers(r.Subscribe.Deny, SharedInbox) {
 		return false
 	}
 
 	publish, subscribe := r.Permissions()
 	if len(subscribe.Allow) > 0 {
-		return anyPatternCovers(subscribe.Allow, SharedInbox)
+		return wildcard.AnyCovers(subscribe.Allow, SharedInbox)
 	}
 	return len(publish.Allow) > 0 && !slices.Contains(publish.Allow, ">")
 }
@@ -79,7 +82,7 @@ func (r AccountRights) withoutSharedAccessNames() AccountRights {
 		return AccountRights{Mode: AccountSubscribeOnly}
 	}
 	if slices.Contains(r.Subscribe.Allow, SharedInbox) && r.UsesDefaultInbox() {
-		r.Subscribe.Allow = selectWhere(r.Subscribe.Allow, func(pattern string) bool { return pattern != SharedInbox })
+		r.Subscribe.Allow = lists.Filter(r.Subscribe.Allow, func(pattern string) bool { return pattern != SharedInbox })
 	}
 	return r
 }

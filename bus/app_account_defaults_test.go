@@ -66,18 +66,3 @@ func TestDefaultsOfGrantRequests(t *testing.T) {
 		}
 	}
 }
-
-// A copy of a stored grant has the same permissions, although its new holder has no earlier grant.
-func TestNamedSharedAccessSurvivesDefaults(t *testing.T) {
-	for _, stored := range []AccountRights{
-		{Mode: AccountSubscribeOnly},
-		SubscribeOnlyRights(), ReadOnlyRights(),
-		{Mode: AccountFull},
-		{Mode: AccountPatterns, Presets: []Preset{"call:a"}, Subscribe: SubjectPatterns{Allow: []string{"*.events"}}},
-	} {
-		copied := stored.WithSharedAccessNamed().WithDefaults()
-		if copied.Validate() != nil || !copied.Equal(stored) || !copied.Includes(stored) || !stored.Includes(copied) {
-			t.Errorf("the copy of %s is %+v", stored, copied)
-		}
-	}
-}

@@ -34,7 +34,7 @@ type AppAccountInfo struct {
 	Leaves *LeafSettings `json:"leaves,omitempty" doc:"The settings that a leaf node needs to connect. Only present if the account allows leaf nodes."`
 	// AcceptsSingleReplicas turns off the warnings about the account's streams that have only one replica.
 	AcceptsSingleReplicas bool `json:"accepts_single_replicas,omitempty" doc:"True if the account accepts the risk of streams with one replica, so that doctor and the alerts don't report them."`
-	// StrictWildcards is set if every running server is nats-server 2.15.4 or later. See [SubjectPermissions.DecideIn].
+	// StrictWildcards is set if every running server is nats-server 2.15.4 or later. See natsperm.DecideIn.
 	StrictWildcards bool `json:"strict_wildcards,omitempty" doc:"True if every running server checks wildcards strictly, so that permission for a.* doesn't allow subscribing to a.>."`
 }
 

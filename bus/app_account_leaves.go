@@ -1,7 +1,5 @@
 package bus
 
-import "time"
-
 // HubDomain is the JetStream domain through which the clients of a leaf node reach the streams of its account. The
 // cluster's servers have no real domain: subject mappings in that account emulate it.
 const HubDomain = "hub"
@@ -11,12 +9,4 @@ type LeafSettings struct {
 	Addresses  []string `json:"addresses" doc:"The address (host:port) on which each node accepts leaf node connections."`
 	MaxPayload int64    `json:"max_payload" doc:"The maximum message size, in bytes. A leaf node that sends a larger message is disconnected."`
 	CA         string   `json:"ca,omitempty" doc:"The CA certificates that a leaf node must trust, in PEM format. Only included if the request has the app_account parameter."`
-}
-
-// MayBeLeaf reports whether u may connect a leaf node to account at now. Only an active machine user with full access
-// may, because subject permissions can't restrict a leaf node: nats-server checks its subjects before it applies the
-// account's mappings, and doesn't check its reply subjects at all.
-func (u User) MayBeLeaf(account AppAccount, now time.Time) bool {
-	grant, hasGrant := u.GrantFor(account, now)
-	return hasGrant && grant.Mode == AccountFull && u.Kind().IsMachine() && u.ActiveAt(now)
 }

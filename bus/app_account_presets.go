@@ -71,23 +71,23 @@ func ParsePreset(s string) (Preset, error) {
 		_, _, isValidTarget := kind.subjects(target)
 		publish, subscribe, _ := kind.subjects(withLongestHandle(target)) // assume the longest username for the length check
 		if !isValidTarget && !strings.Contains(kind.target, "SUBJECT") {
-			return "", E(Invalid, "invalid permission preset %s: write %s:%s", quoteInput(s), kindName, kind.target)
+			return "", E(Invalid, "invalid permission preset %s: write %s:%s", QuoteInput(s), kindName, kind.target)
 		}
 		if !isValidTarget {
 			return "", E(Invalid,
 				"invalid permission preset %s: write %s:%s, starting the subject with a literal token that doesn't begin with $ or _",
-				quoteInput(s), kindName, kind.target)
+				QuoteInput(s), kindName, kind.target)
 		}
 
 		if slices.ContainsFunc(slices.Concat(publish, subscribe), func(subject string) bool { return !isSubjectPattern(subject) }) {
 			return "", E(Invalid, "invalid permission preset %s: its subjects would be longer than %d characters",
-				quoteInput(s), maxAccountPatternLength)
+				QuoteInput(s), maxAccountPatternLength)
 		}
 		return Preset(s), nil
 	}
 
 	return "", E(Invalid, "invalid permission preset %s: it must be KIND:TARGET, and the kinds are %s",
-		quoteInput(s), strings.Join(knownKinds, ", "))
+		QuoteInput(s), strings.Join(knownKinds, ", "))
 }
 
 // split returns the kind and the target of p. isKnown is false if there is no such kind.
@@ -222,7 +222,7 @@ func serviceSubjects(target string) (subjects []string, ok bool) {
 // isApplicationSubject reports whether pattern is valid and can't match JetStream or inbox subjects. Otherwise a preset
 // could grant much more than its kind suggests.
 func isApplicationSubject(pattern string) bool {
-	return isGrantPattern(pattern) && !strings.ContainsAny(pattern[:1], "$_*>")
+	return IsGrantPattern(pattern) && !strings.ContainsAny(pattern[:1], "$_*>")
 }
 
 // isPlainName reports whether the client libraries accept name for a bucket, an object store or a service.

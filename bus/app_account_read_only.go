@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"unibus.internal/bus/wire/lists"
 	"unibus.internal/bus/wire/wildcard"
 )
 
@@ -39,9 +40,9 @@ func ReadOnlyRightsWith(extra AccountRights) (AccountRights, error) {
 	}
 
 	r := ReadOnlyRights()
-	r.Presets = withoutDuplicates(slices.Concat(r.Presets, extra.Presets))
+	r.Presets = lists.Unique(slices.Concat(r.Presets, extra.Presets))
 	r.Publish = extra.Publish // only deny rules: allowing a publish was rejected above
-	r.Subscribe = SubjectPatterns{Allow: extra.Subscribe.Allow, Deny: withoutDuplicates(slices.Concat(r.Subscribe.Deny, extra.Subscribe.Deny))}
+	r.Subscribe = SubjectPatterns{Allow: extra.Subscribe.Allow, Deny: lists.Unique(slices.Concat(r.Subscribe.Deny, extra.Subscribe.Deny))}
 	return r, r.Validate()
 }
 
@@ -51,12 +52,12 @@ func (r AccountRights) readOnlyConflict() string {
 	doesMoreThanRead := func(p Preset) bool { return !strings.HasPrefix(string(p), "read-") }
 	switch i := slices.IndexFunc(r.Presets, doesMoreThanRead); {
 	case i >= 0:
-		return "the preset " + quoteInput(string(r.Presets[i]))
+		return "the preset " + QuoteInput(string(r.Presets[i]))
 	case len(r.Publish.Allow) > 0:
 		return "permission to publish"
 	case !r.Responses.IsZero():
 		return "permission to send responses"
-	case slices.ContainsFunc(r.Subscribe.Allow, hasQueue):
+	case slices.ContainsFunc(r.Subscribe.Allow, wildcard.HasQueue):
 		return "permission to join a queue group"
 	}
 	return ""
@@ -71,8 +72,8 @@ func (r AccountRights) CutReadOnly() (extra AccountRights, isReadOnly bool) {
 		return r, false
 	}
 
-	r.Presets = selectWhere(r.Presets, func(p Preset) bool { return p != ReadAllStreams })
-	r.Subscribe.Deny = selectWhere(r.Subscribe.Deny, func(pattern string) bool { return pattern != AnyQueueGroup })
+	r.Presets = lists.Filter(r.Presets, func(p Preset) bool { return p != ReadAllStreams })
+	r.Subscribe.Deny = lists.Filter(r.Subscribe.Deny, func(pattern string) bool { return pattern != AnyQueueGroup })
 	r.Inbox = ""
 	return r, true
 }

@@ -6,33 +6,6 @@ import (
 	"testing"
 )
 
-func TestReadStreamPreset(t *testing.T) {
-	all := ReadOnlyRights().For("ann").CredentialPermissions()
-	one := AccountRights{Mode: AccountPatterns, Presets: []Preset{"read-stream:ORDERS"}}.CredentialPermissions()
-	for endpoint, want := range map[string][2]bool{ // with all streams, and with only ORDERS
-		"INFO": {true, true}, "STREAM.NAMES": {true, true}, "STREAM.LIST": {true, false},
-		"STREAM.INFO.ORDERS": {true, true}, "STREAM.INFO.PAY": {true, false},
-		"STREAM.MSG.GET.ORDERS": {true, true}, "STREAM.MSG.GET.PAY": {true, false},
-		"DIRECT.GET.ORDERS": {true, true}, "DIRECT.GET.ORDERS.orders.new": {true, true}, "DIRECT.GET.PAY.pay.a": {true, false},
-		"CONSUMER.NAMES.ORDERS": {true, true}, "CONSUMER.LIST.ORDERS": {true, true}, "CONSUMER.INFO.ORDERS.new": {true, true},
-		"CONSUMER.INFO.PAY.export": {true, false},
-
-		"CONSUMER.CREATE.ORDERS": {}, "CONSUMER.CREATE.ORDERS.new": {}, "CONSUMER.DURABLE.CREATE.ORDERS.new": {},
-		"CONSUMER.MSG.NEXT.ORDERS.new": {}, "CONSUMER.DELETE.ORDERS.new": {}, "STREAM.MSG.DELETE.ORDERS": {},
-		"STREAM.PURGE.ORDERS": {}, "STREAM.DELETE.ORDERS": {}, "STREAM.UPDATE.ORDERS": {}, "STREAM.SNAPSHOT.ORDERS": {},
-	} {
-		use := SubjectUse{Publish: true, Subject: "$JS.API." + endpoint}
-		if got := [2]bool{all.Decide(use).Allowed, one.Decide(use).Allowed}; got != want {
-			t.Errorf("%s: allowed is %v, want %v", endpoint, got, want)
-		}
-	}
-	for _, invalid := range []string{"read-stream", "read-stream:>", "read-stream:A.B", "read-stream:A*", "read-stream:A/b"} {
-		if _, err := ParsePreset(invalid); CodeOf(err) != Invalid {
-			t.Errorf("%s: %v", invalid, err)
-		}
-	}
-}
-
 func TestReadOnlyRightsWith(t *testing.T) {
 	allow := func(pattern string) SubjectPatterns { return SubjectPatterns{Allow: []string{pattern}} }
 	for want, extra := range map[string]AccountRights{

@@ -45,7 +45,7 @@ func ParseResponses(s string) (Responses, error) {
 	isCountValid := count > 0 || countText == "unlimited"
 	isTimeValid := ttl >= time.Millisecond || timeText == "unlimited"
 	if !isCountValid || !isTimeValid {
-		return Responses{}, E(Invalid, "invalid response limit %s: write COUNT/TIME, such as 1/2m or unlimited/30s", quoteInput(s))
+		return Responses{}, E(Invalid, "invalid response limit %s: write COUNT/TIME, such as 1/2m or unlimited/30s", QuoteInput(s))
 	}
 
 	r := NewResponses(cmp.Or(count, UnlimitedResponses), cmp.Or(ttl, UnlimitedResponses)) // 0 can only mean "unlimited" here
@@ -98,17 +98,4 @@ func (r Responses) validate() error {
 		return nil
 	}
 	return E(Invalid, "a response limit needs a count from 1 to %d and a time from 1 ms to 365 days; either can be unlimited", maxResponses)
-}
-
-// intersect returns the responses that both r and other allow.
-func (r Responses) intersect(other Responses) Responses {
-	return Responses{Max: lowerLimit(r.Max, other.Max), TTLMillis: lowerLimit(r.TTLMillis, other.TTLMillis)}
-}
-
-// lowerLimit returns the stricter of two limits, either of which may be UnlimitedResponses.
-func lowerLimit[T int | int64](a, b T) T {
-	if a == UnlimitedResponses || b == UnlimitedResponses {
-		return max(a, b)
-	}
-	return min(a, b)
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"unibus.internal/bus/wire/lists"
 	"unibus.internal/bus/wire/wildcard"
 )
 
@@ -42,47 +43,22 @@ func (p SubjectPatterns) equal(other SubjectPatterns) bool {
 	return areSamePatterns(p.Allow, other.Allow) && areSamePatterns(p.Deny, other.Deny)
 }
 
-// noSubjects returns the patterns that allow nothing.
-func noSubjects() SubjectPatterns { return SubjectPatterns{Deny: []string{">"}} }
+// NoSubjects returns the patterns that allow nothing.
+func NoSubjects() SubjectPatterns { return SubjectPatterns{Deny: []string{">"}} }
 
-// allowsByDefault reports whether p allows every subject that it does not deny. It returns false if p denies
+// AllowsByDefault reports whether p allows every subject that it does not deny. It returns false if p denies
 // everything.
-func (p SubjectPatterns) allowsByDefault() bool {
+func (p SubjectPatterns) AllowsByDefault() bool {
 	return len(p.Allow) == 0 && !slices.Contains(p.Deny, ">")
 }
 
 // withImpliedAllows returns p with implied added to its allow list. If the list is still empty, the result allows nothing,
 // instead of everything.
 func (p SubjectPatterns) withImpliedAllows(implied []string) SubjectPatterns {
-	if p.Allow = withoutDuplicates(slices.Concat(p.Allow, implied)); len(p.Allow) == 0 {
-		return noSubjects()
+	if p.Allow = lists.Unique(slices.Concat(p.Allow, implied)); len(p.Allow) == 0 {
+		return NoSubjects()
 	}
 	return p
-}
-
-// includes reports whether p certainly allows everything that other allows. If in doubt, it returns false. For example,
-// a p that allows orders.> includes an other that allows orders.eu, unless p has a deny rule that other lacks.
-func (p SubjectPatterns) includes(other SubjectPatterns) bool {
-	if slices.Contains(other.Deny, ">") {
-		return true // other allows nothing
-	}
-
-	// First the deny lists: fail if p has a deny rule that no deny rule of other covers.
-	if slices.ContainsFunc(p.Deny, func(pattern string) bool { return !anyPatternMatches(other.Deny, pattern, coversWithQueue) }) {
-		return false
-	}
-	if len(p.Allow) == 0 {
-		return true // without an allow list, p allows all remaining subjects
-	}
-
-	// Then the allow lists: p must permit each entry of other's list. (effectiveAllows turns an empty list into ">".)
-	//
-	// An entry such as "orders.eu workers" also limits which queue groups the plain entries of its list admit. So each
-	// entry is checked together with other's queue-group entries.
-	allowedByP, otherQueuePatterns := indexAllowed(p.Allow), selectWhere(other.Allow, hasQueue)
-	return !slices.ContainsFunc(other.effectiveAllows(), func(pattern string) bool {
-		return !allowedByP.allowsAllOf(pattern, otherQueuePatterns) // an entry that p doesn't permit
-	})
 }
 
 // AccountRights holds a user's permissions in an application account. Patterns protect against mistakes, but do not
@@ -105,15 +81,15 @@ type AccountRights struct {
 
 // IsExtended reports whether r has presets, responses, a private inbox, a queue group or {handle}.
 func (r AccountRights) IsExtended() bool {
-	isExtended := func(pattern string) bool { return hasQueue(pattern) || hasPlaceholder(pattern) }
-	return r.limitsPublishing() || r.limitsSubscribing() || slices.ContainsFunc(r.patterns(), isExtended)
+	isExtended := func(pattern string) bool { return wildcard.HasQueue(pattern) || hasPlaceholder(pattern) }
+	return r.LimitsPublishing() || r.LimitsSubscribing() || slices.ContainsFunc(r.patterns(), isExtended)
 }
 
-// limitsPublishing reports whether the user may publish only what is allowed, even without an allow list.
-func (r AccountRights) limitsPublishing() bool { return len(r.Presets) > 0 || !r.Responses.IsZero() }
+// LimitsPublishing reports whether the user may publish only what is allowed, even without an allow list.
+func (r AccountRights) LimitsPublishing() bool { return len(r.Presets) > 0 || !r.Responses.IsZero() }
 
-// limitsSubscribing reports whether the user may subscribe only to what is allowed, even without an allow list.
-func (r AccountRights) limitsSubscribing() bool { return len(r.Presets) > 0 || r.Inbox != "" }
+// LimitsSubscribing reports whether the user may subscribe only to what is allowed, even without an allow list.
+func (r AccountRights) LimitsSubscribing() bool { return len(r.Presets) > 0 || r.Inbox != "" }
 
 func (r AccountRights) patterns() []string {
 	return slices.Concat(r.Publish.Allow, r.Publish.Deny, r.Subscribe.Allow, r.Subscribe.Deny)
@@ -143,7 +119,7 @@ func (r AccountRights) Validate() error {
 			"can't apply mode \"extended\": it is a placeholder for permissions that an older client couldn't read, such as presets").
 			WithHint("upgrade unibusctl, and export again")
 	case r.Mode != AccountFull && r.Mode != AccountSubscribeOnly && r.Mode != AccountPatterns:
-		return E(Invalid, "invalid permission mode %s: it must be full, subscribe-only or patterns", quoteInput(string(r.Mode)))
+		return E(Invalid, "invalid permission mode %s: it must be full, subscribe-only or patterns", QuoteInput(string(r.Mode)))
 	case r.Mode == AccountPatterns && !hasRules:
 		return E(Invalid, "permission mode \"patterns\" needs at least one pattern")
 	case r.Mode != AccountPatterns && len(r.patterns()) > 0:
@@ -159,30 +135,30 @@ func (r AccountRights) Validate() error {
 			return err
 		}
 	}
-	return cmp.Or(r.validatePatterns(), r.Responses.validate(), r.validateInbox())
+	return cmp.Or(r.validatePatterns(), r.Responses.validate(), r.ValidateInbox())
 }
 
 // validatePatterns checks the syntax of all allow and deny patterns. Only subscribe patterns may name a queue group.
 func (r AccountRights) validatePatterns() error {
 	for _, p := range r.patterns() {
-		if subject, queue := splitQueue(p); !isGrantPattern(subject) || (hasQueue(p) && !isGrantPattern(queue)) {
+		if subject, queue := wildcard.SplitQueue(p); !IsGrantPattern(subject) || (wildcard.HasQueue(p) && !IsGrantPattern(queue)) {
 			return E(Invalid,
 				"invalid pattern %s: it must be one subject of up to %d characters. Any token can be * or %s, and the last can be >",
-				quoteInput(p), maxAccountPatternLength, HandlePlaceholder)
+				QuoteInput(p), maxAccountPatternLength, HandlePlaceholder)
 		}
 	}
 
-	if withQueue := selectWhere(slices.Concat(r.Publish.Allow, r.Publish.Deny), hasQueue); len(withQueue) > 0 {
+	if withQueue := lists.Filter(slices.Concat(r.Publish.Allow, r.Publish.Deny), wildcard.HasQueue); len(withQueue) > 0 {
 		return E(Invalid, "invalid pattern %s: it must be one subject, and only subscribe patterns can include a queue group",
-			quoteInput(withQueue[0]))
+			QuoteInput(withQueue[0]))
 	}
 	return nil
 }
 
-// validateInbox checks that the private inbox, if any, is well formed, and that no subscribe pattern lets the user read
+// ValidateInbox checks that the private inbox, if any, is well formed, and that no subscribe pattern lets the user read
 // other users' inboxes. Such a pattern has to be rejected, because NATS has no way to deny all inboxes except the
 // user's own.
-func (r AccountRights) validateInbox() error {
+func (r AccountRights) ValidateInbox() error {
 	if r.Inbox == "" {
 		return nil
 	}
@@ -190,15 +166,15 @@ func (r AccountRights) validateInbox() error {
 	// The inbox must be _INBOX. followed by a valid username. A {handle} placeholder is checked as the longest possible
 	// username.
 	if username, hasPrefix := strings.CutPrefix(r.Inbox, inboxRoot); !hasPrefix || !isHandle(withLongestHandle(username)) {
-		return E(Invalid, "private inbox %s is refused: it must be %s", quoteInput(r.Inbox), PrivateInbox)
+		return E(Invalid, "private inbox %s is refused: it must be %s", QuoteInput(r.Inbox), PrivateInbox)
 	}
 
-	for _, pattern := range r.Subscribe.ignoringQueueGroups().Allow {
+	for _, pattern := range r.Subscribe.IgnoringQueueGroups().Allow {
 		// Check the widest subscription, because nats-server 2.15.3 accepts a.> under the pattern a.*.
-		if readableInboxes, readsInboxes := wildcard.Intersect(widestSubscription(pattern), anyInbox); readsInboxes &&
+		if readableInboxes, readsInboxes := wildcard.Intersect(wildcard.WidestSubscription(pattern), anyInbox); readsInboxes &&
 			!wildcard.Covers(r.Inboxes(), readableInboxes) {
 			return E(Invalid, "a private inbox can't be combined with the subscribe pattern %s, which reads the inboxes of others",
-				quoteInput(pattern)).
+				QuoteInput(pattern)).
 				WithHint("narrow the pattern. To let presets use the shared inbox instead, where they can read all replies, allow subscribing to %s",
 					SharedInbox)
 		}
@@ -206,8 +182,8 @@ func (r AccountRights) validateInbox() error {
 	return nil
 }
 
-// isGrantPattern is like isSubjectPattern, but also accepts the placeholder {handle} as a token.
-func isGrantPattern(pattern string) bool {
+// IsGrantPattern is like isSubjectPattern, but also accepts the placeholder {handle} as a token.
+func IsGrantPattern(pattern string) bool {
 	isLiteral := func(token string) bool { return token == HandlePlaceholder || isLiteralToken(token) }
 	return len(withLongestHandle(pattern)) <= maxAccountPatternLength && wildcard.IsValid(pattern, isLiteral)
 }
@@ -225,33 +201,33 @@ func isLiteralToken(token string) bool {
 
 // Permissions expands r into NATS allow and deny patterns, including those that its presets and private inbox imply. An
 // unknown mode allows nothing. For the complete permissions that a connection gets, see
-// [AccountRights.CredentialPermissions].
+// natsperm.ForCredential.
 func (r AccountRights) Permissions() (publish, subscribe SubjectPatterns) {
 	switch r.Mode {
 	case AccountFull:
 		return SubjectPatterns{}, SubjectPatterns{} // empty lists allow everything
 	case AccountSubscribeOnly: // deny JetStream's traffic, and the responses to other users
-		return noSubjects(), SubjectPatterns{Deny: []string{"$JS.>", "$KV.>", "$O.>", anyInbox}}
+		return NoSubjects(), SubjectPatterns{Deny: []string{"$JS.>", "$KV.>", "$O.>", anyInbox}}
 	case AccountPatterns:
 		publish, subscribe = r.Publish, r.Subscribe
-		impliedPublish, impliedSubscribe := r.impliedSubjects()
+		impliedPublish, impliedSubscribe := r.ImpliedSubjects()
 
 		// An empty allow list allows everything. Presets, a response limit or a private inbox restrict a direction to
 		// the explicit and implied patterns instead.
-		if r.limitsPublishing() {
+		if r.LimitsPublishing() {
 			publish = publish.withImpliedAllows(impliedPublish)
 		}
-		if r.limitsSubscribing() {
+		if r.LimitsSubscribing() {
 			subscribe = subscribe.withImpliedAllows(impliedSubscribe)
 		}
 		return publish, subscribe
 	}
-	return noSubjects(), noSubjects()
+	return NoSubjects(), NoSubjects()
 }
 
-// impliedSubjects returns the subject patterns that r's presets (named sets of permissions, such as read-bucket:carts)
+// ImpliedSubjects returns the subject patterns that r's presets (named sets of permissions, such as read-bucket:carts)
 // and private inbox allow. The lists may contain duplicates.
-func (r AccountRights) impliedSubjects() (publish, subscribe []string) {
+func (r AccountRights) ImpliedSubjects() (publish, subscribe []string) {
 	for _, preset := range r.Presets {
 		presetPublish, presetSubscribe := preset.Subjects(r.Inboxes()) // Inboxes is the pattern of the user's reply subjects
 		publish = append(publish, presetPublish...)
@@ -263,20 +239,6 @@ func (r AccountRights) impliedSubjects() (publish, subscribe []string) {
 	return publish, subscribe
 }
 
-// possibleResponses returns how many responses r lets a user send to a request, and for how long, whichever reply
-// subject the requester chooses. A user who may publish to every subject has no such limits.
-func (r AccountRights) possibleResponses() Responses {
-	// An empty allow list allows every subject, unless r has presets or a response limit.
-	allowsEverySubject := slices.Contains(r.Publish.Allow, ">") || (len(r.Publish.Allow) == 0 && !r.limitsPublishing())
-	switch {
-	case r.Mode == AccountFull, r.Mode == AccountPatterns && allowsEverySubject && len(r.Publish.Deny) == 0:
-		return Responses{Max: UnlimitedResponses, TTLMillis: UnlimitedResponses}
-	case r.Mode == AccountPatterns:
-		return r.Responses
-	}
-	return Responses{}
-}
-
 // Equal reports whether r and other have the same mode, and the same patterns, presets, responses and inbox, in any order.
 // An allow list of only ">" equals a missing one that allows everything, and
 // [AccountRights.WithSharedAccessNamed] makes no difference.
@@ -285,36 +247,4 @@ func (r AccountRights) Equal(other AccountRights) bool {
 	hasSamePatterns := r.Publish.equal(other.Publish) && r.Subscribe.equal(other.Subscribe)
 	return r.Mode == other.Mode && hasSamePatterns && areSamePatterns(r.Presets, other.Presets) && r.Responses == other.Responses &&
 		r.Inbox == other.Inbox
-}
-
-// Includes reports whether a connection with the permissions r can send and receive everything that one with other can,
-// on any nats-server version. If in doubt, it returns false.
-//
-// One permission isn't compared: the request for stream names ([StreamLookupSubject]) that some presets add at login.
-// Includes decides which of a user's single sign-on groups applies, and all releases must make the same choice, whether
-// or not they add that permission.
-func (r AccountRights) Includes(other AccountRights) bool {
-	// Full access includes everything, and nothing else includes it. Even the pattern ">" allows less, because unibus
-	// hides the subjects of its own backups from everybody without full access.
-	if r.Mode == AccountFull || other.Mode == AccountFull {
-		return r.Mode == AccountFull
-	}
-
-	// Compare the limits on replying to requests (NATS allow_responses). intersect takes the stricter count and
-	// duration. If that differs from other's limits, then r is stricter somewhere.
-	if r.possibleResponses().intersect(other.Responses) != other.Responses {
-		return false
-	}
-
-	// Compare the subject patterns. That settles it, unless other can receive more than its patterns say.
-	publish, subscribe := r.Permissions()
-	otherPublish, otherSubscribe := other.Permissions()
-	includesPatterns := publish.includes(otherPublish) && subscribe.includes(otherSubscribe)
-	if !includesPatterns || !other.mayLeak() {
-		return includesPatterns
-	}
-
-	// It can if it has a subscribe pattern that ends in *: on nats-server 2.15.3, a.* also delivers ("leaks") longer
-	// subjects, such as a.b.c. So check that r denies none of the subjects that leak to other.
-	return !r.CredentialPermissions().deniesLeakOf(other.CredentialPermissions())
 }

@@ -70,7 +70,7 @@ func ParseShare(row string) (AppShare, error) {
 		key, value, _ := strings.Cut(word, "=")
 		switch {
 		case value == "":
-			return AppShare{}, E(Invalid, "expected key=value, found %s", quoteInput(word))
+			return AppShare{}, E(Invalid, "expected key=value, found %s", QuoteInput(word))
 		case seenKeys[key]:
 			return AppShare{}, E(Invalid, "%s is given twice", key)
 		}
@@ -110,7 +110,7 @@ func (s *AppShare) set(key, value string) error {
 			s.Subject = value
 		}
 	default:
-		return E(Invalid, "unknown key %s: expected from, to, subjects, service, consumer or as", quoteInput(key))
+		return E(Invalid, "unknown key %s: expected from, to, subjects, service, consumer or as", QuoteInput(key))
 	}
 	return nil
 }
@@ -188,7 +188,7 @@ func (s AppShare) validateConsumer() error {
 	for _, name := range []string{s.Stream, s.Consumer} {
 		if !shareNamePattern.MatchString(name) || len(name) > maxShareTextLength {
 			return E(Invalid, "consumer %s is refused: expected STREAM/CONSUMER, each 1 to %d letters, digits and _ - : = + ~ %% ,",
-				quoteInput(strings.TrimSuffix(s.Name(), "/")), maxShareTextLength)
+				QuoteInput(strings.TrimSuffix(s.Name(), "/")), maxShareTextLength)
 		}
 	}
 	return nil
@@ -217,11 +217,11 @@ func (s AppShare) validateSubjects() error {
 func validateSharePattern(pattern string) error {
 	if strings.IndexAny(pattern, "*>$_") == 0 {
 		return E(Invalid, "%s cannot be shared: a pattern that begins with a wildcard, $ or _ could reach inboxes, buckets or the JetStream API",
-			quoteInput(pattern))
+			QuoteInput(pattern))
 	}
 	if !wildcard.IsValid(pattern, shareTokenPattern.MatchString) || len(pattern) > maxShareTextLength {
 		return E(Invalid, "%s cannot be shared: a pattern has up to %d letters, digits, dots and _ - : / = + ~ @ %% , with * or a final > as tokens",
-			quoteInput(pattern), maxShareTextLength)
+			QuoteInput(pattern), maxShareTextLength)
 	}
 	return nil
 }

@@ -27,7 +27,7 @@ func subscribeOnlyWithQueueGroups() AccountRights {
 // allow or deny [AnyQueueGroup]. Without any, [AccountRights.WithDefaults] decides about the queue groups.
 func SubscribeOnlyRightsWith(extra AccountRights) (AccountRights, error) {
 	subscribe := extra.Subscribe
-	hasOnlySubscribePatterns := extra.Publish.IsZero() && !extra.limitsPublishing() && !extra.limitsSubscribing()
+	hasOnlySubscribePatterns := extra.Publish.IsZero() && !extra.LimitsPublishing() && !extra.LimitsSubscribing()
 
 	switch queueGroups := []string{AnyQueueGroup}; {
 	case !hasOnlySubscribePatterns: // rejected below
@@ -47,7 +47,7 @@ func (r AccountRights) IsSubscribeOnly() bool {
 	if r.Mode != AccountPatterns {
 		return r.Mode == AccountSubscribeOnly
 	}
-	if !r.Publish.equal(noSubjects()) || r.limitsPublishing() || r.limitsSubscribing() {
+	if !r.Publish.equal(NoSubjects()) || r.LimitsPublishing() || r.LimitsSubscribing() {
 		return false
 	}
 	return r.Subscribe.equal(SubscribeOnlyRights().Subscribe) || r.Subscribe.equal(subscribeOnlyWithQueueGroups().Subscribe)

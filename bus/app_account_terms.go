@@ -1,7 +1,6 @@
 package bus
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 
@@ -91,59 +90,9 @@ func (r AccountRights) describe(format func(words string, values []string) []str
 func quoteQueued(patterns []string) []string {
 	quoted := slices.Clone(patterns)
 	for i, pattern := range quoted {
-		if hasQueue(pattern) {
+		if wildcard.HasQueue(pattern) {
 			quoted[i] = `"` + pattern + `"`
 		}
 	}
 	return quoted
-}
-
-// implicitLossTerms describes access that is lost in a change from r to next, and that comparing their Terms wouldn't
-// reveal. Without an allow list, r may allow every subject that it doesn't deny. next may have no allow list either,
-// and yet be restricted to what its presets, responses or private inbox imply.
-func (r AccountRights) implicitLossTerms(next AccountRights) (terms []string) {
-	if r.Mode != AccountPatterns || next.Mode != AccountPatterns || r.IsSubscribeOnly() || next.IsSubscribeOnly() {
-		return nil
-	}
-
-	publish, subscribe := r.Permissions()
-	if publish.allowsByDefault() && next.limitsPublishing() && len(next.Publish.Allow) == 0 {
-		terms = append(terms, "publish to any other subject")
-	}
-	if subscribe.allowsByDefault() && next.limitsSubscribing() && len(next.Subscribe.Allow) == 0 {
-		terms = append(terms, "subscribe to any other subject")
-	}
-	return terms
-}
-
-// Warnings returns a message for each subscribe pattern that delivers more subjects than it matches (see
-// [PatternLeak]), and for each preset or queue group that can't work because of a deny rule.
-func (r AccountRights) Warnings() (warnings []string) {
-	for _, leak := range r.CredentialPermissions().Leaks() { // a pattern such as orders.* that also delivers longer subjects
-		warnings = append(warnings, leak.String())
-	}
-
-	if queued := selectWhere(r.Subscribe.Allow, hasQueue); len(queued) > 0 && slices.Contains(r.Subscribe.Deny, AnyQueueGroup) {
-		warnings = append(warnings, fmt.Sprintf("the pattern %q needs to join a queue group, which the grant denies", queued[0]))
-	}
-
-	for _, preset := range r.Presets {
-		warnIfDenied := func(verb string, needed, denied []string) {
-			if i := slices.IndexFunc(needed, func(s string) bool {
-				return anyPatternMatches(denied, s, wildcard.Covers)
-			}); i >= 0 {
-				warnings = append(warnings, fmt.Sprintf("the preset %s needs to %s %s, which the grant denies", preset, verb, needed[i]))
-			}
-		}
-
-		publish, subscribe := preset.Subjects(r.Inboxes())
-		warnIfDenied("publish to", publish, r.Publish.Deny)
-		warnIfDenied("subscribe to", subscribe, r.Subscribe.ignoringQueueGroups().Deny)
-
-		// The rule that denies all queue groups may be left over from read-only or subscribe-only access.
-		if strings.HasPrefix(string(preset), "serve:") && slices.Contains(r.Subscribe.Deny, AnyQueueGroup) {
-			warnings = append(warnings, fmt.Sprintf("the preset %s usually needs to join a queue group, which the grant denies", preset))
-		}
-	}
-	return warnings
 }

@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"strings"
 	"time"
-	"unicode"
-	"unicode/utf8"
 
 	"golang.org/x/text/unicode/norm"
 )
@@ -25,7 +23,7 @@ const MaxBlobName = 255
 func ParseBlobName(s string) (BlobName, error) {
 	s = norm.NFC.String(s)
 	if why := blobNameProblem(s); why != "" {
-		return "", E(Invalid, "file name %s is refused: %s%s", quoteInput(s), why, suggestionSuffix(SuggestBlobName(s)))
+		return "", E(Invalid, "file name %s is refused: %s%s", QuoteInput(s), why, suggestionSuffix(SuggestBlobName(s)))
 	}
 	return BlobName(s), nil
 }
@@ -54,12 +52,6 @@ func blobNameProblem(s string) string {
 		return "it begins or ends with a space"
 	}
 	return ""
-}
-
-// isPathSegment reports whether s is one segment of a path on every system.
-func isPathSegment(s string) bool {
-	return s != "" && s != "." && s != ".." && utf8.ValidString(s) && !strings.ContainsAny(s, `/\`) &&
-		!strings.ContainsFunc(s, unicode.IsControl)
 }
 
 // SuggestBlobName derives a valid file name from one that ParseBlobName rejected. It replaces forbidden characters with
@@ -119,63 +111,6 @@ type BlobChange struct {
 	Already bool     `json:"already" doc:"True if an identical file was already stored, or there was no file to delete."`
 }
 
-// BlobDirectoryVersion is the only BlobDirectory format version that this build reads and writes: see UserVersion.
-const BlobDirectoryVersion = 1
-
-// BlobDirectory is the stored list of all files in a room. Each room has a single directory, so that one compare-and-set
-// both commits a file and enforces the room's limits. A file that is not in the directory does not exist, even if its
-// chunks are stored.
-type BlobDirectory struct {
-	V     int          `json:"v"`
-	Room  RoomID       `json:"room"`
-	Blobs []StoredBlob `json:"blobs"` // sorted by name
-}
-
-// StoredBlob is one file, with the ID under which its chunks are stored. The service
-// creates the ID and never sends it to users.
-type StoredBlob struct {
-	BlobInfo
-	ID string `json:"id"` // 32 lower-case hex digits
-}
-
-// Validate checks the directory's version, room ID and file entries. The entries must be sorted by name, without
-// duplicates.
-func (d BlobDirectory) Validate() error {
-	if d.V != BlobDirectoryVersion {
-		return E(Invalid, "directory version %d is not %d", d.V, BlobDirectoryVersion)
-	}
-	if _, err := ParseRoomID(string(d.Room)); err != nil {
-		return err
-	}
-
-	previousName := BlobName("")
-	for _, blob := range d.Blobs {
-		// Don't use ParseBlobName here, because a later release may store names that it rejects.
-		if !isPathSegment(string(blob.Name)) {
-			return E(Invalid, "the directory of room %s has the invalid file name %s", d.Room, quoteInput(string(blob.Name)))
-		}
-		switch {
-		case blob.Name <= previousName:
-			return E(Invalid, "the directory of room %s is not sorted by name, or names one twice", d.Room)
-		case blob.Size < 0, !isHex(blob.SHA256, 64), !isHex(blob.ID, 32):
-			return E(Invalid, "the directory of room %s has an invalid entry for %s", d.Room, blob.Name)
-		}
-		previousName = blob.Name
-	}
-	return nil
-}
-
-// isHex reports whether s consists of exactly length lower-case hex digits.
-func isHex(s string, length int) bool {
-	for i := range len(s) {
-		c := s[i]
-		if isHexDigit := isDigit(c) || ('a' <= c && c <= 'f'); !isHexDigit {
-			return false
-		}
-	}
-	return len(s) == length
-}
-
 // BlobLimits limits the files of one room.
 type BlobLimits struct {
 	Bytes int64 // sum of all files
@@ -203,5 +138,5 @@ func ParseBlobLimits(s string) (BlobLimits, error) {
 	}
 
 	return BlobLimits{}, E(Invalid, "limit %s is not SIZE:FILES, such as 2GiB:1000 (MiB or GiB; at most %d files)",
-		quoteInput(s), MaxBlobCount)
+		QuoteInput(s), MaxBlobCount)
 }

@@ -7,7 +7,6 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
-	"time"
 
 	"filippo.io/edwards25519"
 	"github.com/nats-io/nkeys"
@@ -189,35 +188,6 @@ func TestUnknownErrorsAreInternal(t *testing.T) {
 	e := bus.E(bus.Unavailable, "no quorum: %w", cause)
 	if !errors.Is(e, cause) || bus.CodeOf(e.WithHint("x")) != bus.Unavailable {
 		t.Error("cause or code is lost")
-	}
-}
-
-func TestActiveAt(t *testing.T) {
-	now := time.Now()
-	for _, c := range []struct {
-		status  bus.Status
-		expires time.Duration
-		want    bool
-	}{
-		{bus.Active, 0, true},
-		{bus.Active, time.Hour, true},
-		{bus.Active, -time.Nanosecond, false},
-		{bus.Suspended, time.Hour, false},
-		{bus.Revoked, time.Hour, false},
-		{"", 0, false},
-	} {
-		u := bus.User{Status: c.status}
-		if c.expires != 0 {
-			at := now.Add(c.expires)
-			u.ExpiresAt = &at
-		}
-		if got := u.ActiveAt(now); got != c.want {
-			t.Errorf("%+v: active = %v", c, got)
-		}
-	}
-	at := now
-	if (bus.User{Status: bus.Active, ExpiresAt: &at}).ActiveAt(now) {
-		t.Error("active at the moment of expiry")
 	}
 }
 

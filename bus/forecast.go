@@ -2,7 +2,6 @@ package bus
 
 import (
 	"fmt"
-	"slices"
 	"time"
 )
 
@@ -41,65 +40,4 @@ func (l Limit) String() string {
 	}
 	return fmt.Sprintf("%s: %d %% used, and full on %s at the pace of the last weeks", l.What, 100*l.Used/l.Limit,
 		l.Full.Format(time.DateOnly))
-}
-
-// UsageSample is a measurement of a resource's usage at one point in time.
-type UsageSample struct {
-	At   time.Time
-	Used int64
-}
-
-const (
-	// minForecastHistory is the shortest history that gives a forecast, because a team's first days are not typical.
-	minForecastHistory = 7 * 24 * time.Hour
-	// minSampleInterval is the shortest time between two samples that are compared.
-	minSampleInterval = 12 * time.Hour
-	// maxForecastHorizon is how far ahead a forecast may be.
-	maxForecastHorizon = 10 * 366 * 24 * time.Hour
-)
-
-// ForecastFull predicts when usage will reach limit. The samples are in chronological order, and the last must be from
-// today. It returns nil if usage isn't growing, the date is too far away, or there is too little history.
-func ForecastFull(samples []UsageSample, limit int64) *time.Time {
-	if len(samples) == 0 {
-		return nil
-	}
-	latest := samples[len(samples)-1]
-	if latest.Used >= limit {
-		return &latest.At
-	}
-
-	// Compute the growth rate between every pair of samples that are at least minSampleInterval apart. allRates gets
-	// every such rate. dailyRates gets only the short-term ones: from each sample to the first later sample that is far
-	// enough away.
-	var dailyRates, allRates []float64 // growth per second
-	for i, from := range samples {
-		isNextSample := true
-		for _, to := range samples[i+1:] {
-			elapsed := to.At.Sub(from.At)
-			if elapsed < minSampleInterval {
-				continue
-			}
-			rate := float64(to.Used-from.Used) / elapsed.Seconds()
-			allRates = append(allRates, rate)
-			if isNextSample {
-				dailyRates = append(dailyRates, rate)
-				isNextSample = false
-			}
-		}
-	}
-
-	if len(allRates) == 0 || latest.At.Sub(samples[0].At) < minForecastHistory {
-		return nil
-	}
-
-	// Use medians, so that a single import or cleanup doesn't distort the forecast. The median of all pairs also
-	// captures growth that happens only weekly, so take the higher of the two.
-	slices.Sort(dailyRates)
-	slices.Sort(allRates)
-	rate := max(dailyRates[len(dailyRates)/2], allRates[len(allRates)/2])
-	if secondsLeft := float64(limit-latest.Used) / rate; rate > 0 && secondsLeft < maxForecastHorizon.Seconds() {
-		return new(latest.At.Add(time.Duration(secondsLeft) * time.Second))
-	}
-	return nil
 }

@@ -6,10 +6,6 @@ import (
 )
 
 const (
-	// MaxForwards is the maximum number of forwarders in a cluster, and ForwardsPerUser is the maximum for one person. Each
-	// forwarder uses up to 60 KB of a 32 MiB store that is shared with invites. A removed forwarder counts toward the
-	// limits until its record expires a month later.
-	MaxForwards, ForwardsPerUser = 200, 20
 	// ForwarderTimeout is how long a forwarder's record may go without an update before its worker is considered gone. The
 	// worker renews the record every 2 s, and a failover takes less than this.
 	ForwarderTimeout = 30 * time.Second

@@ -15,14 +15,13 @@ type IssuerName string
 // ParseIssuerName accepts the names that ParseHandle accepts.
 func ParseIssuerName(s string) (IssuerName, error) {
 	if !isHandle(s) || resemblesSecret(s) {
-		return "", E(Invalid, "invalid issuer name %s: use 1 to 32 characters from a-z 0-9 _ - and start with a letter", quoteInput(s))
+		return "", E(Invalid, "invalid issuer name %s: use 1 to 32 characters from a-z 0-9 _ - and start with a letter", QuoteInput(s))
 	}
 	return IssuerName(s), nil
 }
 
 // The limits of issuers. They keep an issuer's record below the maximum size of a message.
 const (
-	MaxIssuers      = 100
 	MaxIssuerCASize = 16 << 10
 )
 
@@ -123,7 +122,7 @@ func (s IssuerSettings) Validate() error {
 func checkIssuerURL(s string) error {
 	if !isSecureURL(s) {
 		return E(Invalid, "invalid issuer URL %s: it must be the https:// address in the \"iss\" claim of the issuer's tokens",
-			quoteInput(s))
+			QuoteInput(s))
 	}
 	return nil
 }

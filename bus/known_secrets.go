@@ -1,7 +1,5 @@
 package bus
 
-import "time"
-
 // DepartedUser is a revoked, suspended or expired user, with the credentials that they may know and that still work.
 type DepartedUser struct {
 	User UserInfo    `json:"user"`
@@ -26,15 +24,4 @@ func SecretsIn(c Credentials) Credentials {
 // CountSecrets returns the number of credentials in c that have a secret.
 func CountSecrets(c Credentials) int {
 	return len(c.Keys) + len(c.Tokens) + len(c.Hooks) + len(c.Invites)
-}
-
-// OldSecretEnd returns when the last secret that a renewal of the webhook has replaced stops working. It returns nil if
-// only the newest secret works.
-func OldSecretEnd(h HookInfo) (end *time.Time) {
-	for i, secret := range h.Secrets {
-		if i == 1 || (i > 1 && expiresLater(secret.Until, end)) {
-			end = secret.Until
-		}
-	}
-	return end
 }

@@ -1,9 +1,6 @@
 package bus
 
 import (
-	"crypto/sha256"
-	"crypto/subtle"
-	"encoding/hex"
 	"regexp"
 	"strings"
 	"time"
@@ -15,12 +12,7 @@ import (
 const (
 	DefaultLoginTokenTTL = 90 * 24 * time.Hour
 	MaxLoginTokenTTL     = 3660 * 24 * time.Hour
-	// MaxLoginTokens is the number of valid tokens that a user may have.
-	MaxLoginTokens = 20
 )
-
-// A login token is ubt_<id>_<secret>, and needs no escaping in a URL. The ID is public.
-const loginTokenPrefix = "ubt_"
 
 var (
 	loginTokenPattern   = regexp.MustCompile(`^ubt_([0-9a-f]{16})_[a-z2-7]{32}$`)
@@ -41,51 +33,10 @@ const (
 	TokenRestored    TokenEnd = "restored"           // it comes from a backup, and the operator has not revived it
 )
 
-// LoginToken is the part of a user's record that describes one login token: a secret with which an application connects
-// to one application account, or to the user's rooms. The secret itself is not stored.
-type LoginToken struct {
-	ID        string     `json:"id"`
-	Name      string     `json:"name,omitempty"`
-	Account   AppAccount `json:"app_account,omitempty"` // empty: the rooms
-	SHA256    string     `json:"sha256"`
-	CreatedAt time.Time  `json:"created_at"`
-	CreatedBy string     `json:"created_by"` // nkey of the user or of an admin, or "direct"
-	ExpiresAt *time.Time `json:"expires_at"`
-	Ended     TokenEnd   `json:"ended,omitempty"`
-	Leaf      bool       `json:"leaf_node,omitempty"` // it admits a leaf node, and no client
-}
-
-func (t LoginToken) validate() error {
-	if t.Account != "" {
-		if _, err := ParseAppAccount(string(t.Account)); err != nil {
-			return err
-		}
-	}
-	_, err := ParseLoginTokenID(t.ID)
-	return err
-}
-
-// Matches reports whether secret is this token, in constant time.
-func (t LoginToken) Matches(secret string) bool {
-	return subtle.ConstantTimeCompare([]byte(t.SHA256), []byte(hashLoginToken(secret))) == 1
-}
-
-// GenerateLoginToken returns a new secret with 160 random bits, and a record with its ID and hash.
-func GenerateLoginToken() (secret string, t LoginToken) {
-	secret = loginTokenPrefix + secrets.NewID() + "_" + secrets.New()
-	return secret, LoginTokenFor(secret)
-}
-
-// hashLoginToken returns the SHA-256 of secret. It needs no salt or stretching, because the secret is random.
-func hashLoginToken(secret string) string {
-	sum := sha256.Sum256([]byte(secret))
-	return hex.EncodeToString(sum[:])
-}
-
 // LoginTokenID extracts the ID from a login token of the form ubt_<id>_<secret>. ok is false if the text has another
 // form. It does not verify the token.
 func LoginTokenID(secret string) (id string, ok bool) {
-	if !strings.HasPrefix(secret, loginTokenPrefix) { // spares most logins the regular expression
+	if !strings.HasPrefix(secret, secrets.LoginTokenPrefix) { // spares most logins the regular expression
 		return "", false
 	}
 	match := loginTokenPattern.FindStringSubmatch(secret)
@@ -98,62 +49,9 @@ func LoginTokenID(secret string) (id string, ok bool) {
 // ParseLoginTokenID accepts the ID of a login token.
 func ParseLoginTokenID(s string) (string, error) {
 	if !loginTokenIDPattern.MatchString(s) {
-		return "", E(Invalid, "%s is not the ID of a login token, which has 16 hex digits", quoteInput(s)).WithHint("unibusctl token list")
+		return "", E(Invalid, "%s is not the ID of a login token, which has 16 hex digits", QuoteInput(s)).WithHint("unibusctl token list")
 	}
 	return s, nil
-}
-
-// LoginTokens returns the tokens in the user's record, including those that have ended, oldest first. The caller must
-// not modify the list.
-func (u User) LoginTokens() []LoginToken {
-	if u.Tokens == nil {
-		return nil
-	}
-	return *u.Tokens
-}
-
-// WithLoginTokens returns u with these tokens in place of the former ones.
-func (u User) WithLoginTokens(tokens []LoginToken) User {
-	u.Tokens = nil
-	if len(tokens) > 0 {
-		u.Tokens = &tokens
-	}
-	return u
-}
-
-// LoginToken returns the user's token with this ID, which may have ended.
-func (u User) LoginToken(id string) (LoginToken, bool) {
-	for _, t := range u.LoginTokens() {
-		if t.ID == id {
-			return t, true
-		}
-	}
-	return LoginToken{}, false
-}
-
-// TokenEnd returns the reason why u's login token t does not work at now, or "" if it works.
-func (u User) TokenEnd(t LoginToken, now time.Time) TokenEnd {
-	// A suspension or another gap in access permanently invalidates older tokens.
-	wasInterrupted := u.InterruptedAt != nil && u.InterruptedAt.After(t.CreatedAt)
-	_, hasGrant := u.GrantFor(t.Account, now)
-
-	switch {
-	case t.Ended != "":
-		return t.Ended
-	case t.ExpiresAt != nil && !now.Before(*t.ExpiresAt):
-		return TokenExpired
-	case !u.ActiveAt(now) || wasInterrupted:
-		return TokenInterrupted
-	case t.Account != "" && !hasGrant:
-		return TokenGrantEnded
-	case !u.Kind().IsMachine() && t.CreatedBy != u.Key.NKey():
-		// A token that an admin created for the user works only while the user is a machine.
-		return TokenNoMachine
-	case u.KeyDisabled && t.CreatedBy == u.Key.NKey():
-		// Disabling a machine's key also invalidates the tokens that were created with it.
-		return TokenKeyDisabled
-	}
-	return ""
 }
 
 // NewLoginToken is the request to create a login token.
@@ -169,7 +67,7 @@ type NewLoginToken struct {
 func (n NewLoginToken) Validate() error {
 	switch {
 	case n.Name != "" && (!isHandle(n.Name) || resemblesSecret(n.Name)):
-		return E(Invalid, "invalid token name %s: use 1 to 32 characters from a-z 0-9 _ - and start with a letter", quoteInput(n.Name))
+		return E(Invalid, "invalid token name %s: use 1 to 32 characters from a-z 0-9 _ - and start with a letter", QuoteInput(n.Name))
 	case n.TTL < 0 || n.TTL > MaxLoginTokenTTL || n.TTL%time.Second != 0:
 		return E(Invalid, "a login token's lifetime must be 1s to 3660d, in whole seconds, not %s", n.TTL)
 	case n.Permanent && n.TTL != 0:

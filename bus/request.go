@@ -343,7 +343,7 @@ func (h NewHook) Validate() error {
 	}
 
 	if h.Reads && (h.Topic != "" || h.Template != "" || h.Signed) {
-		return errReadTokenOptions
+		return E(Invalid, "a read token cannot have a topic, a template or a signature")
 	}
 	if h.Reads && h.Expect != 0 {
 		return E(Invalid, "a read token can't publish, so you can't set an interval at which to expect messages from it")

@@ -6,9 +6,6 @@ import (
 	"time"
 )
 
-// InviteActor is the name in User.CreatedBy and Membership.AddedBy of the records that a reusable invite creates.
-const InviteActor = "invite"
-
 // The limits of reusable invites. MinAbsence and MaxAbsence bound InviteReuse.ReclaimAfter and InviteReuse.ExpireAbsent.
 const (
 	MaxReusableInviteTTL = 365 * 24 * time.Hour
@@ -45,7 +42,7 @@ func (r InviteReuse) Validate() error {
 		return E(Invalid, "a reusable invite must have 1 to %d uses, not %d", MaxInviteUses, r.MaxUses)
 	case !hasStar || !isHandle(prefix) || len(prefix) > maxHandlePrefix:
 		return E(Invalid, "invalid username pattern %s: it must be a prefix of 1 to %d characters followed by *, such as web-*",
-			quoteInput(r.Handles), maxHandlePrefix)
+			QuoteInput(r.Handles), maxHandlePrefix)
 	// Test the prefix by checking a sample username that matches the pattern.
 	case CheckReservedHandle(Handle(prefix+"0"), false /* byOps */) != nil:
 		return E(Invalid, "invalid username pattern %s: it matches names that are reserved for unibus itself", r.Handles)
@@ -101,15 +98,4 @@ func (i NewInvite) validateAccounts() error {
 type InviteRenewal struct {
 	TTL     time.Duration // how long the new token is valid; 0 means DefaultInviteTTL
 	MaxUses int           // the new InviteReuse.MaxUses, which includes the uses so far; 0 keeps it
-}
-
-// Enrollment is the part of a user's record that says which reusable invite enrolled them. It stays through key rotations.
-type Enrollment struct {
-	Invite string `json:"invite"` // ID of the invite
-	Handle Handle `json:"handle"` // the handle that the invite created; an admin may have renamed the user since
-
-	// ExpiredAt is when the host expired because it was absent. It applies only while it equals User.ExpiresAt. Until is the
-	// expiry that the user had before then, or nil.
-	ExpiredAt *time.Time `json:"expired_at,omitempty"`
-	Until     *time.Time `json:"until,omitempty"`
 }

@@ -16,7 +16,7 @@ type RoomID string
 func ParseRoomID(s string) (RoomID, error) {
 	if !isRoomID(s) {
 		return "", E(Invalid, "room id %s is refused: a room id is 1 to 32 of a-z 0-9 - and starts with a letter or digit%s",
-			quoteInput(s), suggestionSuffix(suggestName(s, maxNameLength, isRoomID))).WithReason(ReasonInvalidRoomID)
+			QuoteInput(s), suggestionSuffix(suggestName(s, maxNameLength, isRoomID))).WithReason(ReasonInvalidRoomID)
 	}
 	return RoomID(s), nil
 }
@@ -50,7 +50,7 @@ func ParseRoomRole(s string) (RoomRole, error) {
 	case Reader, Writer, Owner:
 		return r, nil
 	}
-	return "", E(Invalid, "room role %s is refused: a room role is reader, writer or owner", quoteInput(s))
+	return "", E(Invalid, "room role %s is refused: a room role is reader, writer or owner", QuoteInput(s))
 }
 
 // MayPublish reports whether a member with this role may send messages to the room.
@@ -74,13 +74,8 @@ const (
 // RoomVersion and MembershipVersion are the only record versions that this build
 // writes and understands: see UserVersion.
 const (
-	RoomVersion       = 1
-	MembershipVersion = 1
+	RoomVersion = 1
 )
-
-// MaxRoomsPerUser is the maximum number of rooms that a user can be in. It bounds the subjects in a connection's
-// permissions: each room costs the servers about 8 us and 2 KiB per connection.
-const MaxRoomsPerUser = 500
 
 // MaxReaderPayload is the largest message, in bytes, that the servers accept from a
 // connection whose user may publish in no room.
@@ -149,7 +144,7 @@ func (r Room) Validate() error {
 		return err
 	}
 	if r.Status != RoomActive && r.Status != RoomArchived {
-		return E(Invalid, "unknown room status %s", quoteInput(string(r.Status)))
+		return E(Invalid, "unknown room status %s", QuoteInput(string(r.Status)))
 	}
 	return r.Hidden.Validate()
 }
@@ -187,122 +182,6 @@ const (
 	Invited  MembershipStatus = "invited"  // by a user who is not an admin; the invited user has not accepted yet
 	Declined MembershipStatus = "declined" // the invitation was declined or withdrawn, or has expired
 )
-
-// Membership is the record of a user's membership in a room. It alone decides whether
-// the user is a member. The bucket UNIBUS_users stores it under member.<room>.<user
-// hex>.
-type Membership struct {
-	V         int              `json:"v"`
-	Room      RoomID           `json:"room"`
-	User      UserKey          `json:"user"`
-	Role      RoomRole         `json:"role"`
-	Status    MembershipStatus `json:"status"`
-	AddedAt   time.Time        `json:"added_at"`           // time of the addition or invitation
-	AddedBy   string           `json:"added_by,omitempty"` // nkey of the user who added or invited them, or "direct"
-	RemovedAt *time.Time       `json:"removed_at"`         // when an absent user last left the room; null if they were never in it
-	// RemovedBy is who removed the user manually, possibly the user themselves. A manual removal overrides single sign-on
-	// groups.
-	RemovedBy string `json:"removed_by,omitempty"`
-
-	// ExpiresAt is the expiry of a temporary role. From then on the member has the role Afterwards. If that is empty,
-	// the member has left the room: see At.
-	ExpiresAt  *time.Time `json:"expires_at,omitempty"`
-	Afterwards RoomRole   `json:"afterwards,omitempty"`
-
-	// OwnerSince is when the member was last promoted to owner. Invitations that they sent before then stay invalid. It is
-	// nil if there has been no promotion at storage level 8 or later.
-	OwnerSince *time.Time `json:"owner_since,omitempty"`
-
-	// Answers is the time of the newest access request that this membership approved. If the approval was automatic,
-	// Through is the grant_to room whose members are approved; the temporary role ends when the user leaves that room.
-	Answers *time.Time `json:"answers,omitempty"`
-	Through RoomID     `json:"through,omitempty"`
-	// Assigned indicates that the temporary role was given without an access request, even though Answers is set. It is
-	// needed because Answers is never cleared.
-	Assigned bool `json:"assigned,omitempty"`
-
-	// Topics limits the member to some topics, in a temporary role as in the permanent one. It is nil if the member has
-	// the whole room. TopicsChangedAt is when an earlier membership of the user last got other topics.
-	Topics          *TopicPermissions `json:"topics,omitempty"`
-	TopicsChangedAt *time.Time        `json:"topics_changed_at,omitempty"`
-
-	Adds []MemberAdd `json:"adds,omitempty"` // recent additions by users who are not admins
-	// Admission is an owner's signed permission to give the user the key of an encrypted room: see package seal.
-	Admission []byte `json:"admission,omitempty"`
-}
-
-// MemberAdd records that a user has added another one to a room, or raised their role
-// there.
-type MemberAdd struct {
-	By UserKey   `json:"by"`
-	At time.Time `json:"at"`
-}
-
-// Validate checks the record's version, room ID, user key, roles, topics and status.
-func (m Membership) Validate() error {
-	if m.V != MembershipVersion {
-		return E(Invalid, "membership record version %d is not %d", m.V, MembershipVersion)
-	}
-
-	_, roomErr := ParseRoomID(string(m.Room))
-	_, roleErr := ParseRoomRole(string(m.Role))
-
-	// Afterwards is the role that replaces a temporary one when it expires.
-	if roleErr == nil && m.Afterwards != "" {
-		_, roleErr = ParseRoomRole(string(m.Afterwards))
-	}
-	if err := cmp.Or(roomErr, CheckUserKey(m.User), roleErr, m.Topics.Validate(m.Role)); err != nil {
-		return err
-	}
-
-	if !slices.Contains([]MembershipStatus{Present, Removed, Invited, Declined}, m.Status) {
-		return E(Invalid, "unknown membership status %s", quoteInput(string(m.Status)))
-	}
-	return nil
-}
-
-// At returns the membership in effect at now. If its temporary role has expired, the member returns to their permanent
-// role, or leaves the room if they have none. The role thus ends on time, even if the stored record has not been
-// updated.
-func (m Membership) At(now time.Time) Membership {
-	if m.ExpiresAt == nil || now.Before(*m.ExpiresAt) {
-		return m
-	}
-
-	expiry := m.ExpiresAt
-	nextRole := m.Afterwards
-	m.ExpiresAt = nil
-	m.Afterwards = ""
-	m.Through = "" // the other room through which the user had got the temporary role
-
-	switch {
-	case m.Status == Invited:
-		m.Status = Declined // the invitation expired before it was accepted
-	case m.Status != Present: // the user has already left
-	case nextRole == "":
-		m.Status = Removed
-		m.RemovedAt = expiry
-	default:
-		m.Role = nextRole
-	}
-	return m
-}
-
-// IsByRequest reports whether the member's temporary role comes from an access request, as opposed to an on-call shift.
-// A record from before storage level 8 lacks Assigned, so its on-call shift counts as a request if an earlier request by
-// the user for this room was approved.
-func (m Membership) IsByRequest() bool {
-	approved := m.Answers != nil && !m.Assigned
-	return m.ExpiresAt != nil && (m.Through != "" || approved)
-}
-
-// PermanentRole returns the permanent role of a present member, or "" if the membership is only temporary.
-func (m Membership) PermanentRole() RoomRole {
-	if m.ExpiresAt != nil {
-		return m.Afterwards
-	}
-	return m.Role
-}
 
 // Consent lists the invitations that a user accepts automatically: those from one of these users, and those to one of
 // these rooms. The user must accept all others explicitly.
@@ -354,10 +233,10 @@ func (c *Consent) Covers(by UserKey, room RoomID) bool {
 // secretPattern matches seeds and tokens, which people sometimes paste into the wrong place.
 var secretPattern = regexp.MustCompile(`S[A-Z2-7]{20,}|ub[a-z]_[0-9a-z_]{20,}`)
 
-// quoteInput formats untrusted input as one short, quoted line for an error message. It escapes control characters,
+// QuoteInput formats untrusted input as one short, quoted line for an error message. It escapes control characters,
 // which could forge log lines or move a terminal's cursor. It removes secrets, because error messages end up in logs
 // and tickets.
-func quoteInput(s string) string {
+func QuoteInput(s string) string {
 	const limit = 64
 	s = secretPattern.ReplaceAllString(RedactSecrets(s), secretPlaceholder)
 	if len(s) > limit {

@@ -59,7 +59,7 @@ func SequenceRange(first, last uint64) Sequences {
 // Validate returns an Invalid error if the set is not in the canonical form that With produces.
 func (s Sequences) Validate() error {
 	if ranges, ok := s.parseRanges(); !ok || len(s) > MaxDeletedSetBytes || formatRanges(ranges) != s {
-		return E(Invalid, "invalid list of sequence numbers %s", quoteInput(string(s)))
+		return E(Invalid, "invalid list of sequence numbers %s", QuoteInput(string(s)))
 	}
 	return nil
 }

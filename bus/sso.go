@@ -105,45 +105,6 @@ type SSOGroup struct {
 	Role Role `json:"role,omitempty" doc:"Set to auditor to make the group's members auditors, or member for no special role. If an update omits this, the saved value is kept, unless the update also changes the OIDC issuer or client ID."`
 }
 
-// AccountsOf returns the application accounts that a member of the given single sign-on groups gets. Permissions aren't
-// merged: if several groups grant the same account, the first group in the settings wins, unless a later group's
-// permissions include those chosen so far.
-func (s SSOSettings) AccountsOf(groups []string) (accounts []AccountAccess) {
-	for _, group := range s.Groups {
-		if !slices.Contains(groups, group.Group) {
-			continue
-		}
-
-		for _, granted := range group.Accounts {
-			i := slices.IndexFunc(accounts, func(a AccountAccess) bool { return a.Account == granted.Account })
-			switch {
-			case i < 0:
-				accounts = append(accounts, granted)
-			case granted.Includes(accounts[i].AccountRights):
-				accounts[i] = granted
-			}
-		}
-	}
-	return accounts
-}
-
-// RoomsOf returns the role that a member of these groups gets in each room. If several groups give a room, the highest
-// role wins.
-func (s SSOSettings) RoomsOf(groups []string) map[RoomID]RoomRole {
-	roles := map[RoomID]RoomRole{}
-	for _, group := range s.Groups {
-		if !slices.Contains(groups, group.Group) {
-			continue
-		}
-		for _, r := range group.Rooms {
-			if r.Role.Rank() > roles[r.Room].Rank() {
-				roles[r.Room] = r.Role
-			}
-		}
-	}
-	return roles
-}
-
 // validateAccounts checks the application accounts that each group grants, and that they fit into a user's record for
 // any combination of groups.
 func (s SSOSettings) validateAccounts() error {
@@ -192,19 +153,19 @@ func (s SSOSettings) Validate() error {
 	params, paramsErr := url.ParseQuery(s.Params)
 	switch {
 	case !isSecureURL(s.Issuer):
-		return E(Invalid, "invalid issuer %s: it must be the https:// address of the identity provider", quoteInput(s.Issuer))
+		return E(Invalid, "invalid issuer %s: it must be the https:// address of the identity provider", QuoteInput(s.Issuer))
 	case !isValidSSOName(s.Client):
 		return E(Invalid, "invalid client %s: it must be the client ID registered for unibus at the identity provider",
-			quoteInput(s.Client))
+			QuoteInput(s.Client))
 	case s.Lasts < 1 || s.SignIn < 1 || accessLifetime < minSSOLifetime ||
 		s.SignIn > int64(maxSSOLifetime/time.Second) || accessLifetime > signInLifetime:
 		return E(Invalid, "sso.lasts must be at least 10s and no longer than sso.sign_in, which can be at most 366d")
 	case s.Redirect != "" && !isLoopbackURL(s.Redirect):
 		return E(Invalid, "invalid redirect %s: it must be http://127.0.0.1/ or http://localhost/, with an optional port",
-			quoteInput(s.Redirect))
+			QuoteInput(s.Redirect))
 	case paramsErr != nil || slices.ContainsFunc(reservedAuthParams, params.Has):
 		return E(Invalid, "invalid params %s: use NAME=VALUE&..., and leave out the parameters that unibus sets during sign-in",
-			quoteInput(s.Params))
+			QuoteInput(s.Params))
 	case s.CA != "" && !x509.NewCertPool().AppendCertsFromPEM([]byte(s.CA)):
 		return E(Invalid, "sso.ca has no certificate: it must contain the text of a PEM file")
 	case len(s.Groups) > maxSSOGroups:
@@ -219,7 +180,7 @@ func (s SSOSettings) Validate() error {
 		key := [2]string{p.Issuer, p.Client}
 		if !isSecureURL(p.Issuer) || !isValidSSOName(p.Client) || seenProviders[key] {
 			return E(Invalid, "invalid entry %s in sso.previous: each entry must have an earlier issuer and client, and be listed once",
-				quoteInput(p.Issuer))
+				QuoteInput(p.Issuer))
 		}
 		seenProviders[key] = true
 	}
@@ -228,11 +189,11 @@ func (s SSOSettings) Validate() error {
 	seenGroups := map[string]bool{}
 	for _, g := range s.Groups {
 		if !isValidSSOName(g.Group) || seenGroups[g.Group] {
-			return E(Invalid, "invalid group %s: each group must have a name, and be listed once", quoteInput(g.Group))
+			return E(Invalid, "invalid group %s: each group must have a name, and be listed once", QuoteInput(g.Group))
 		}
 		seenGroups[g.Group] = true
 		if g.Role != "" && g.Role != Member && g.Role != Auditor {
-			return E(Invalid, "invalid role for group %s: the only role that a group can give is auditor", quoteInput(g.Group))
+			return E(Invalid, "invalid role for group %s: the only role that a group can give is auditor", QuoteInput(g.Group))
 		}
 
 		for _, r := range g.Rooms {
@@ -243,7 +204,7 @@ func (s SSOSettings) Validate() error {
 			}
 			if r.Topics != nil {
 				return E(Invalid, "group %s cannot have topic permissions: single sign-on groups always give access to whole rooms",
-					quoteInput(g.Group))
+					QuoteInput(g.Group))
 			}
 		}
 		roomCount += len(g.Rooms)

@@ -32,11 +32,11 @@ func ParseTime(s string) (time.Time, error) {
 	// Give a specific error if only the time zone is missing.
 	for _, layout := range []string{"2006-01-02T15:04:05", "2006-01-02T15:04"} {
 		if t, err := time.Parse(layout, text); err == nil {
-			return time.Time{}, E(Invalid, "%s has no time zone: in UTC it is %s", quoteInput(s),
+			return time.Time{}, E(Invalid, "%s has no time zone: in UTC it is %s", QuoteInput(s),
 				t.Format("2006-01-02T15:04:05Z"))
 		}
 	}
-	return time.Time{}, E(Invalid, "%s is not a time such as 2027-01-31 or 2027-01-31T18:00Z", quoteInput(s))
+	return time.Time{}, E(Invalid, "%s is not a time such as 2027-01-31 or 2027-01-31T18:00Z", QuoteInput(s))
 }
 
 // ParseDuration parses a positive duration: 90m, 24h, or 30d for days of 24 hours.
@@ -51,7 +51,7 @@ func ParseDuration(s string) (time.Duration, error) {
 
 	d, err := time.ParseDuration(text)
 	if err != nil || d <= 0 {
-		return 0, E(Invalid, "%s is not a duration such as 90m, 24h or 30d", quoteInput(s))
+		return 0, E(Invalid, "%s is not a duration such as 90m, 24h or 30d", QuoteInput(s))
 	}
 	return d, nil
 }
@@ -60,26 +60,9 @@ func ParseDuration(s string) (time.Duration, error) {
 func ParseSeconds(s string) (time.Duration, error) {
 	d, err := ParseDuration(s)
 	if err == nil && d%time.Second != 0 {
-		return 0, E(Invalid, "%s is refused: whole seconds only", quoteInput(s))
+		return 0, E(Invalid, "%s is refused: whole seconds only", QuoteInput(s))
 	}
 	return d, err
-}
-
-// UntilNextTick returns the time from began until the next tick. A tick is a wall-clock time that is a multiple of the
-// interval every. All processes of a cluster align their periodic work to these ticks, and sleep in between: an idle
-// process spends most of its CPU time on waking up, and each message also wakes the servers.
-func UntilNextTick(began time.Time, every time.Duration) time.Duration {
-	left := every - time.Duration(began.UnixNano())%every
-	if left < every/100 { // a timer may fire just before its tick
-		left += every
-	}
-	return left
-}
-
-// NextTick returns a channel that fires at the first wall-clock multiple of the interval every after began: see
-// UntilNextTick. Pass the start of the previous run as began, so that a slow run does not delay the next one.
-func NextTick(began time.Time, every time.Duration) <-chan time.Time {
-	return time.After(time.Until(began.Add(UntilNextTick(began, every))))
 }
 
 // BriefDuration formats a duration without trailing zero units: 2h, not 2h0m0s.

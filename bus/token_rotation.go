@@ -1,7 +1,6 @@
 package bus
 
 import (
-	"slices"
 	"strings"
 	"time"
 
@@ -13,9 +12,6 @@ import (
 
 // DefaultTokenOverlap is how long a rotated login token keeps working, unless the request says otherwise.
 const DefaultTokenOverlap = 24 * time.Hour
-
-// successorPrefixLength is the number of hex digits of a successor's ID that come from its predecessor's ID.
-const successorPrefixLength = 8
 
 // TokenRotation is the request to replace a login token with a successor.
 type TokenRotation struct {
@@ -41,7 +37,7 @@ func (r TokenRotation) Validate(id string) error {
 	}
 	if r.Secret != "" && !IsSuccessorToken(r.Secret, id) {
 		return E(Invalid, "the successor of token %s needs a secret of the form %s%s, followed by 8 random hex digits, an underscore and "+
-			"32 random characters from a-z 2-7", id, loginTokenPrefix, successorPrefix(id))
+			"32 random characters from a-z 2-7", id, secrets.LoginTokenPrefix, secrets.SuccessorPrefix(id))
 	}
 	return NewLoginToken{TTL: r.TTL, Permanent: r.Permanent}.Validate()
 }
@@ -53,60 +49,13 @@ type RotatedToken struct {
 	Change Change            `json:"change"`
 }
 
-func successorPrefix(id string) string { return hashLoginToken(id)[:successorPrefixLength] }
-
 // NewSuccessorToken returns a new random secret for the successor of the login token with the given ID.
 func NewSuccessorToken(id string) string {
-	return loginTokenPrefix + successorPrefix(id) + secrets.NewID()[successorPrefixLength:] + "_" + secrets.New()
+	return secrets.LoginTokenPrefix + secrets.SuccessorPrefix(id) + secrets.NewID()[secrets.SuccessorPrefixLength:] + "_" + secrets.New()
 }
 
 // IsSuccessorToken reports whether secret has the form of a result of NewSuccessorToken(id).
 func IsSuccessorToken(secret, id string) bool {
 	successorID, ok := LoginTokenID(secret)
-	return ok && strings.HasPrefix(successorID, successorPrefix(id))
-}
-
-// LoginTokenFor returns a record with the ID and hash of secret, which must be a well-formed login token.
-func LoginTokenFor(secret string) LoginToken {
-	id, _ := LoginTokenID(secret)
-	return LoginToken{ID: id, SHA256: hashLoginToken(secret)}
-}
-
-// tokenSuccessors returns the tokens that rotations of u's token t, and of its successors, have created, oldest first.
-// Some may have ended.
-func (u User) tokenSuccessors(t LoginToken) (successors []LoginToken) {
-	tokens := u.LoginTokens()
-	later := tokens[slices.IndexFunc(tokens, func(other LoginToken) bool { return other.ID == t.ID })+1:]
-	if len(later) == 0 {
-		return nil
-	}
-
-	prefixes := []string{successorPrefix(t.ID)}
-	for _, candidate := range later {
-		isLinked := slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(candidate.ID, prefix) })
-		if isLinked && candidate.Account == t.Account {
-			successors = append(successors, candidate)
-			prefixes = append(prefixes, successorPrefix(candidate.ID))
-		}
-	}
-	return successors
-}
-
-// NewestRotation returns the last successor of u's token t, even if that has ended, or t itself if it has none. A rotation
-// shortens the old token's life, so only this token shows the lifetime that was chosen.
-func (u User) NewestRotation(t LoginToken) LoginToken {
-	if successors := u.tokenSuccessors(t); len(successors) > 0 {
-		return successors[len(successors)-1]
-	}
-	return t
-}
-
-// WorkingSuccessor returns the ID of the newest successor of u's token t that works at now, or "" if there is none.
-func (u User) WorkingSuccessor(t LoginToken, now time.Time) string {
-	for _, successor := range slices.Backward(u.tokenSuccessors(t)) {
-		if u.TokenEnd(successor, now) == "" {
-			return successor.ID
-		}
-	}
-	return ""
+	return ok && strings.HasPrefix(successorID, secrets.SuccessorPrefix(id))
 }

@@ -34,9 +34,7 @@ const (
 // commas. TopicsFeature is such a feature: the client knows that a membership can have TopicPermissions. Every other
 // client sees the role of such a membership as LimitedRole, so that it cannot take it for a membership of the whole room.
 const (
-	FeaturesHeader          = "Unibus-Features"
-	TopicsFeature           = "topics"
-	LimitedRole    RoomRole = "limited" // it is never stored, and cannot be granted
+	LimitedRole RoomRole = "limited" // it is never stored, and cannot be granted
 )
 
 // Validate returns an Invalid error if a member with this role can't have the topic permissions p, or if p has too many
@@ -57,7 +55,7 @@ func (p *TopicPermissions) Validate(role RoomRole) error {
 		if !isTopicPattern(pattern) {
 			return E(Invalid,
 				"invalid topic pattern %s: use a topic of up to %d characters. Any token can be *, one can be %s, and the last can be >",
-				quoteInput(pattern), maxTopicPatternLength, HandlePlaceholder)
+				QuoteInput(pattern), maxTopicPatternLength, HandlePlaceholder)
 		}
 	}
 
@@ -65,7 +63,7 @@ func (p *TopicPermissions) Validate(role RoomRole) error {
 		// nats-server may let a subscription under such a pattern receive longer topics too.
 		if rest, ok := strings.CutSuffix(pattern, "*"); ok {
 			return E(Invalid, "a pattern for subscribing cannot end in *, because NATS then also allows longer topics: write %s",
-				quoteInput(rest+">"))
+				QuoteInput(rest+">"))
 		}
 	}
 	return nil
@@ -128,12 +126,12 @@ func (p *TopicPermissions) Expand(h Handle) *TopicPermissions {
 // MaySubscribe reports whether one pattern allows reading every topic that filter matches. filter is a topic, and may
 // have wildcards. Call Expand first.
 func (p *TopicPermissions) MaySubscribe(filter string) bool {
-	return p == nil || anyPatternCovers(p.Subscribe, filter)
+	return p == nil || wildcard.AnyCovers(p.Subscribe, filter)
 }
 
 // MayPublish reports whether a pattern allows publishing on topic. It does not check the member's role. Call Expand first.
 func (p *TopicPermissions) MayPublish(topic string) bool {
-	return p == nil || anyPatternCovers(p.Publish, topic)
+	return p == nil || wildcard.AnyCovers(p.Publish, topic)
 }
 
 // Includes reports whether p allows everything that other allows.
@@ -151,9 +149,5 @@ func (p *TopicPermissions) Readable(filter string) (filters []string) {
 	if p == nil {
 		return []string{filter}
 	}
-	return intersectEach(p.Subscribe, filter)
-}
-
-func anyPatternCovers(patterns []string, filter string) bool {
-	return anyPatternMatches(patterns, filter, wildcard.Covers)
+	return wildcard.IntersectEach(p.Subscribe, filter)
 }

@@ -1,11 +1,8 @@
 package bus
 
 import (
-	"cmp"
 	"fmt"
-	"slices"
 	"strings"
-	"time"
 )
 
 // Handle is a user's unique short name. It is used for display and lookup, and in TopicPermissions. It never appears in
@@ -17,7 +14,7 @@ type Handle string
 func ParseHandle(s string) (Handle, error) {
 	if !isHandle(s) {
 		return "", E(Invalid, "handle %s is refused: a handle is 1 to 32 of a-z 0-9 _ - and starts with a letter%s",
-			quoteInput(s), suggestionSuffix(suggestName(s, maxNameLength, isHandle)))
+			QuoteInput(s), suggestionSuffix(suggestName(s, maxNameLength, isHandle)))
 	}
 	return Handle(s), nil
 }
@@ -45,7 +42,7 @@ func InvalidUserNameError(s string) error {
 	if len(s) > maxNameLength { // a long text is more likely a key with a mistake
 		suffix = ""
 	}
-	return E(Invalid, "%s is neither a handle nor a user key%s", quoteInput(s), suffix)
+	return E(Invalid, "%s is neither a handle nor a user key%s", QuoteInput(s), suffix)
 }
 
 // reservedHandles lists the user names that are reserved because they name programs in the audit log, the logs and the
@@ -98,7 +95,7 @@ func ParseRole(s string) (Role, error) {
 	case Member, Auditor, Admin:
 		return r, nil
 	}
-	return "", E(Invalid, "role %s is refused: a role is member or admin, or auditor", quoteInput(s))
+	return "", E(Invalid, "role %s is refused: a role is member or admin, or auditor", QuoteInput(s))
 }
 
 // Status is the state of a user. Revoked is final.
@@ -110,135 +107,6 @@ const (
 	Suspended Status = "suspended"
 	Revoked   Status = "revoked"
 )
-
-// User is the record of one user. The bucket UNIBUS_users stores it under the
-// user's key.
-type User struct {
-	V         int        `json:"v"`
-	Key       UserKey    `json:"sign_pub"`
-	Handle    Handle     `json:"handle"`
-	Role      Role       `json:"role"`
-	Status    Status     `json:"status"`
-	ExpiresAt *time.Time `json:"expires_at"`
-	CreatedAt time.Time  `json:"created_at"`
-	CreatedBy string     `json:"created_by,omitempty"` // nkey of the admin, or "direct"
-	RevokedAt *time.Time `json:"revoked_at"`
-
-	// InterruptedAt marks the user's last gap in access: the time of a suspension, or of a renewal after the access had
-	// expired. In encrypted rooms, the user cannot read the messages from the time without access. Their read tokens and
-	// invitations from before that time stay invalid.
-	InterruptedAt *time.Time `json:"interrupted_at,omitempty"`
-
-	// KeptSecrets identifies the secrets that this former user knows, and that an admin chose at SecretsKeptAt to leave in
-	// use. Both fields need storage level 13. KeptSecrets is a pointer so that User stays comparable.
-	SecretsKeptAt *time.Time `json:"secrets_kept_at,omitempty"`
-	KeptSecrets   *[]string  `json:"kept_secrets,omitempty"`
-
-	// AdminSince is when the user was last promoted to admin. Invites and other grants that they made before then stay
-	// invalid. It is nil if there has been no promotion at storage level 8 or later.
-	AdminSince *time.Time `json:"admin_since,omitempty"`
-
-	EncryptionKey *EncryptionKey `json:"encryption_key,omitempty"`
-
-	// Budget is the user's quota, as a multiple of the default member limits. 0 means 1.
-	Budget int `json:"budget,omitempty"`
-
-	Consent *Consent `json:"consent,omitempty"` // nil if the user must accept every invitation
-
-	// Asks are the user's access requests within AccessRequestTTL, the newest last. Read
-	// them with Requests. The field is a pointer so that User stays comparable.
-	Asks *[]AccessRequest `json:"asks,omitempty"`
-
-	// Machine marks a host or program. It changes no permissions: lists show machines apart from people, and they are
-	// never paged.
-	Machine bool `json:"machine,omitempty"`
-
-	// KeyDisabled means that the key of a machine can neither connect to NATS nor sign API requests, so the machine logs in only
-	// with tokens and workload logins. Only an admin who replaces the key can undo this.
-	KeyDisabled bool `json:"key_disabled,omitempty"`
-
-	Enrollment *Enrollment `json:"enrollment,omitempty"` // nil unless a reusable invite enrolled the user
-
-	Hook *Hook `json:"hook,omitempty"` // nil if the user is not a hook
-
-	Account *Account `json:"account,omitempty"` // single sign-on account
-
-	// Grants and Tokens are the user's access to application accounts, and their login tokens.
-	// Read them with AccountGrants and LoginTokens. The fields are pointers so that User stays comparable.
-	Grants *[]AccountGrant `json:"grants,omitempty"`
-	Tokens *[]LoginToken   `json:"tokens,omitempty"`
-
-	// Workloads are a machine's workload logins. Read them with WorkloadLogins.
-	Workloads *[]WorkloadLogin `json:"workload_logins,omitempty"`
-
-	// DefaultAccount is the application account that the user connects to, instead of the rooms, when logging in with only
-	// their nkey. It stays set when the grant ends, so that such a login is then rejected. A user who has one cannot join a room.
-	DefaultAccount AppAccount `json:"default_app_account,omitempty"`
-
-	// RotatedTo, Rotates and Becomes track a key rotation, which moves a user's handle, role and rooms to a new key. In
-	// the old key's record, RotatedTo is the new key. In the new key's record, Rotates is the old key. Until the rotation
-	// is complete, that record also has Becomes, the status that the new key will get.
-	RotatedTo *UserKey `json:"rotated_to,omitempty"`
-	Rotates   *UserKey `json:"rotates,omitempty"`
-	Becomes   Status   `json:"becomes,omitempty"`
-}
-
-// Requests returns the user's requests for access within AccessRequestTTL, the newest last.
-func (u User) Requests() []AccessRequest {
-	if u.Asks == nil {
-		return nil
-	}
-	return *u.Asks
-}
-
-// UserVersion is the only User record version that this build reads and writes. New fields and meanings are introduced by
-// raising the cluster's storage level instead: see package stream.
-const UserVersion = 1
-
-// Validate checks every field of the user record that access decisions depend on. An invalid record denies access only to
-// its own user.
-func (u User) Validate() error {
-	if u.V != UserVersion {
-		return E(Invalid, "user record version %d is not %d", u.V, UserVersion)
-	}
-	_, handleErr := ParseHandle(string(u.Handle))
-	_, roleErr := ParseRole(string(u.Role))
-	if err := cmp.Or(CheckUserKey(u.Key), handleErr, roleErr, u.validateLogins()); err != nil {
-		return err
-	}
-
-	if u.Hook != nil {
-		if err := u.Hook.Validate(); err != nil {
-			return err
-		}
-	}
-	if u.Account != nil { // the user's single sign-on identity
-		if err := u.Account.Validate(); err != nil {
-			return err
-		}
-	}
-
-	// Becomes is set on a user's new key while a key rotation is in progress, and Rotates is then the old key.
-	if u.Becomes != "" && (u.Status != Suspended || u.Rotates == nil) {
-		return E(Invalid, "a key in rotation must be suspended and name its predecessor; its status is %s", quoteInput(string(u.Status)))
-	}
-	if !slices.Contains([]Status{Active, Suspended, Revoked}, u.Status) {
-		return E(Invalid, "unknown user status %s", quoteInput(string(u.Status)))
-	}
-	return nil
-}
-
-// ActiveAt reports whether the user may use the bus at now, that is, the user is active and has not expired. Access ends
-// exactly at ExpiresAt.
-func (u User) ActiveAt(now time.Time) bool {
-	return u.Status == Active && !u.ExpiredAt(now)
-}
-
-// ExpiredAt reports whether the user's access has expired by now.
-func (u User) ExpiredAt(now time.Time) bool { return u.ExpiresAt != nil && !now.Before(*u.ExpiresAt) }
-
-// Quota is a person's quota and its usage, across all keys that they have had. An admin has no limits.
-type Quota = Budget
 
 // Budget is the name of [Quota] in the OpenAPI document, whose schemas are named after the Go types.
 type Budget struct {
@@ -295,7 +163,7 @@ func ParseMemberLimits(s string) (MemberLimits, error) {
 	if err != nil || !isCanonical || min(limits.Rooms, limits.Changes, limits.Reserved, limits.Stored) < 1 ||
 		max(limits.Rooms, limits.Changes, sizes[0], sizes[1]) > 1<<20 {
 		return MemberLimits{}, E(Invalid, "invalid limits %s: expected ROOMS:CHANGES:RESERVED:STORED, such as 500:5000:512MiB:2GiB",
-			quoteInput(s))
+			QuoteInput(s))
 	}
 	return limits, nil
 }

@@ -43,23 +43,23 @@ func (k UserKind) abilities() userAbilities {
 	return userAbilities{}
 }
 
-// userTraits is the part of a user's record on which their kind depends.
-type userTraits struct {
-	isHook, usesSSO, isEnrolled, isMachine bool
+// UserTraits is the part of a user's record on which their kind depends.
+type UserTraits struct {
+	IsHook, UsesSSO, IsEnrolled, IsMachine bool
 
-	role Role
+	Role Role
 }
 
-// kind derives a user's kind from their traits. No other code makes this decision. If no case applies, the origin keeps
+// Kind derives a user's kind from their traits. No other code makes this decision. If no case applies, the origin keeps
 // its zero value, originKey: an ordinary user with their own key.
-func (t userTraits) kind() UserKind {
-	k := UserKind{isMachine: t.isMachine}
+func (t UserTraits) Kind() UserKind {
+	k := UserKind{isMachine: t.IsMachine}
 	switch {
-	case t.isHook:
+	case t.IsHook:
 		return UserKind{origin: originHook}
-	case t.usesSSO:
+	case t.UsesSSO:
 		k.origin = originSSO
-	case t.isEnrolled && t.role == Member:
+	case t.IsEnrolled && t.Role == Member:
 		// A user who enrolled with a reusable invite counts as a host, whose username can be reclaimed by enrolling
 		// again. That ends once they become an admin or use single sign-on. Otherwise anyone with the invite's token
 		// could take over that access.
@@ -68,24 +68,17 @@ func (t userTraits) kind() UserKind {
 	return k
 }
 
-// Kind returns the user's kind.
-func (u User) Kind() UserKind {
-	return userTraits{
-		isHook: u.Hook != nil, usesSSO: u.Account != nil, isEnrolled: u.Enrollment != nil, isMachine: u.Machine, role: u.Role,
-	}.kind()
-}
-
 // Kind returns the user's kind. Only admins and the user see whether they use single sign-on.
 func (u UserInfo) Kind() UserKind {
-	return userTraits{
-		isHook: u.Hook != "", usesSSO: u.Account != nil, isEnrolled: u.Invite != "", isMachine: u.Machine, role: u.Role,
-	}.kind()
+	return UserTraits{
+		IsHook: u.Hook != "", UsesSSO: u.Account != nil, IsEnrolled: u.Invite != "", IsMachine: u.Machine, Role: u.Role,
+	}.Kind()
 }
 
 // Kind returns the member's kind as far as a room shows it: a person, a machine or a hook. It does not show hosts and users of
 // single sign-on as such.
 func (m MemberInfo) Kind() UserKind {
-	return userTraits{isHook: m.Hook != "", isMachine: m.Machine}.kind()
+	return UserTraits{IsHook: m.Hook != "", IsMachine: m.Machine}.Kind()
 }
 
 // IsHook reports whether the user is a webhook or a read token.
@@ -121,10 +114,3 @@ func (k UserKind) MayBePaged() bool { return k.MayConnect() && !k.isMachine }
 
 // MustRespond reports whether a request to all machines of a room expects a response from the user.
 func (k UserKind) MustRespond() bool { return k.MayConnect() && k.isMachine }
-
-// IsReclaimed reports whether u took over the username of an absent host through a reusable invite. Anybody with the
-// invite's token can do that, so u inherits the former key's obligations, such as its quota usage, but none of its
-// permissions.
-func (u User) IsReclaimed() bool {
-	return u.Enrollment != nil && u.Rotates != nil && u.CreatedBy == InviteActor
-}

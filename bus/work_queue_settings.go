@@ -50,7 +50,7 @@ func (s QueueSettings) Validate(name string) error {
 
 	for i, topic := range s.Topics {
 		if !wildcard.IsTopicPattern(topic) {
-			return E(Invalid, "%s is not a valid topic for a queue, such as mail or mail.>", quoteInput(topic))
+			return E(Invalid, "%s is not a valid topic for a queue, such as mail or mail.>", QuoteInput(topic))
 		}
 		if wildcard.Overlaps(topic, DeadLetterTopics(name)) {
 			return E(Invalid, "the topic %s selects the queue's own dead letters (%s)", topic, DeadLetterTopics(name))

@@ -4,22 +4,11 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 )
 
 // The limits of workload logins, and of the tokens that they admit.
 const (
-	// MaxWorkloadLogins is the number of workload logins that a machine may have.
-	MaxWorkloadLogins = 20
-	// MaxWorkloadTokenSize, in bytes, leaves room for the rest of a client's CONNECT in the 4 KB that a server reads.
-	MaxWorkloadTokenSize = 3700
-	// MaxWorkloadTokenLifetime limits how long a stolen token works. A token cannot be limited to one use, because each reconnect
-	// may send the same token.
-	MaxWorkloadTokenLifetime = 24 * time.Hour
-	// IssuerClockTolerance is how far an issuer's clock may differ from that of the nodes.
-	IssuerClockTolerance = 5 * time.Second
-
 	minWorkloadSession = 10 * time.Second
 	maxWorkloadSession = 24 * time.Hour
 )
@@ -89,17 +78,11 @@ type WorkloadLogin struct {
 	EndedAt   *time.Time `json:"ended_at,omitempty" doc:"When this rule for logging in from pods or CI jobs stopped working. Omitted if it still works, or was restored from a backup."`
 }
 
-func (w WorkloadLogin) validate() error {
-	_, idErr := ParseLoginTokenID(w.ID)
-	_, nameErr := ParseWorkloadName(w.Name)
-	return cmp.Or(idErr, nameErr, w.Validate())
-}
-
 // ParseWorkloadName accepts the name of a workload login, which is unique among the logins of its machine.
 func ParseWorkloadName(s string) (string, error) {
 	if !isHandle(s) || resemblesSecret(s) {
 		return "", E(Invalid, "invalid workload login name %s: use 1 to 32 characters from a-z 0-9 _ - and start with a letter",
-			quoteInput(s))
+			QuoteInput(s))
 	}
 	return s, nil
 }
@@ -109,81 +92,11 @@ func (i Issuer) Audience(machine Handle, name string) string {
 	return fmt.Sprintf("unibus://%s/%s/%s", i.Cluster, machine, name)
 }
 
-// IsWorkloadToken reports whether text has the form of a JSON Web Token. It does not verify the token.
-func IsWorkloadToken(text string) bool {
-	return strings.HasPrefix(text, "ey") && strings.Count(text, ".") == 2
-}
-
-// WorkloadLogins returns the workload logins in the user's record, including those that have ended, sorted by name. The
-// caller must not modify the list.
-func (u User) WorkloadLogins() []WorkloadLogin {
-	if u.Workloads == nil {
-		return nil
-	}
-	return *u.Workloads
-}
-
-// WithWorkloadLogins returns u with these workload logins in place of the former ones.
-func (u User) WithWorkloadLogins(logins []WorkloadLogin) User {
-	u.Workloads = nil
-	if len(logins) > 0 {
-		u.Workloads = &logins
-	}
-	return u
-}
-
-// WorkloadLogin returns the user's workload login with this ID, which may have ended.
-func (u User) WorkloadLogin(id string) (WorkloadLogin, bool) {
-	for _, w := range u.WorkloadLogins() {
-		if w.ID == id {
-			return w, true
-		}
-	}
-	return WorkloadLogin{}, false
-}
-
-// WorkloadEnd returns the reason why u's workload login w has permanently stopped working at now, or "" if it hasn't. A
-// workload login lets a machine user log in with tokens from a platform such as Kubernetes.
-//
-// A suspension, the user's expiry and a key rotation don't end a workload login, although they do end a login token.
-// The difference is that a workload login has no secret of its own that could have been stolen. A suspension does
-// invalidate the tokens that the platform issued before it: see OldestWorkloadToken.
-func (u User) WorkloadEnd(w WorkloadLogin, now time.Time) TokenEnd {
-	_, hasGrant := u.GrantFor(w.Account, now)
-	switch {
-	case w.Ended != "": // the end has already been recorded
-		return w.Ended
-	case u.Status == Revoked:
-		return TokenInterrupted // there is no separate reason for a revoked user
-	case !hasGrant:
-		return TokenGrantEnded // the user has lost access to the application account
-	case !u.Kind().IsMachine():
-		return TokenNoMachine // only machine users can have workload logins
-	}
-	return ""
-}
-
-// OldestWorkloadToken returns the earliest issue time that a token may have to be accepted by u's workload login w.
-// Tokens from before a suspension are rejected, with a margin in case the issuer's clock is ahead.
-func (u User) OldestWorkloadToken(w WorkloadLogin) time.Time {
-	if u.InterruptedAt != nil && u.InterruptedAt.Add(IssuerClockTolerance).After(w.NotBefore) {
-		return u.InterruptedAt.Add(IssuerClockTolerance)
-	}
-	return w.NotBefore
-}
-
 // WorkloadInfo describes a workload login. Its Ended and NotBefore also reflect what has happened to its machine.
 type WorkloadInfo struct {
 	WorkloadLogin
 	NKey   string `json:"nkey" doc:"The public nkey of the machine user (service account) that pods or CI jobs log in as under this rule."` // of its machine
 	Handle Handle `json:"handle" doc:"The username of the machine user (service account) that pods or CI jobs log in as under this rule."`
-}
-
-// WorkloadInfo returns the description of w, a workload login of u.
-func (u User) WorkloadInfo(w WorkloadLogin, now time.Time) WorkloadInfo {
-	w.Ended = u.WorkloadEnd(w, now)
-	w.NotBefore = u.OldestWorkloadToken(w)
-	return WorkloadInfo{WorkloadLogin: w, NKey: u.Key.NKey(), Handle: u.Handle}
 }
 
 // String returns words such as "workload login k8s of billing for account shop".

@@ -27,7 +27,7 @@ func (c Claim) String() string { return c.Name + "=" + c.Value }
 func ParseClaim(s string) (Claim, error) {
 	name, value, ok := strings.Cut(s, "=")
 	if !ok {
-		return Claim{}, E(Invalid, "claim %s is not NAME=VALUE", quoteInput(s))
+		return Claim{}, E(Invalid, "claim %s is not NAME=VALUE", QuoteInput(s))
 	}
 	c := Claim{name, value}
 	return c, c.Validate()
@@ -42,7 +42,7 @@ var fixedClaims = []string{"iss", "aud", "exp", "iat", "nbf", "jti"}
 func (c Claim) Validate() error {
 	switch {
 	case c.Name == "" || len(c.Name) > maxClaimNameLength || !isPrintableLine(c.Name) || strings.ContainsAny(c.Name, "= "):
-		return E(Invalid, "%s is not a valid claim name", quoteInput(c.Name))
+		return E(Invalid, "%s is not a valid claim name", QuoteInput(c.Name))
 	case slices.Contains(fixedClaims, c.Name):
 		return E(Invalid, "a workload login can't match on the claim %s: unibus checks the issuer, audience and timestamps itself", c.Name)
 	case c.Value == "" || len(c.Value) > maxClaimValueLength || !isPrintableLine(c.Value):

@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"unibus.internal/bus/wire/lists"
 )
 
 // This file describes the tokens of CI platforms. On these platforms anybody can get a token with any audience, so only
@@ -175,7 +177,7 @@ func (r WorkloadRule) WarningsFor(issuerURL string) (warnings []string) {
 
 	// The trigger claims say what started a CI job. A rule that ignores one of them also admits jobs that run the code
 	// of a pull request.
-	uncheckedClaims := selectWhere(ci.triggerClaims, func(name string) bool { return r.requiredValue(name) == "" })
+	uncheckedClaims := lists.Filter(ci.triggerClaims, func(name string) bool { return r.requiredValue(name) == "" })
 	if len(uncheckedClaims) > 0 {
 		warnings = append(warnings, "jobs for pull requests may log in too: name "+strings.Join(uncheckedClaims, " and "))
 	}

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 )
 
 // A rule that a stranger on a public platform could satisfy is refused.
@@ -120,63 +119,4 @@ func FuzzIssuerKeys(f *testing.F) {
 			t.Errorf("%v becomes %s", keys, FormatIssuerKeys(keys))
 		}
 	})
-}
-
-// A workload login ends with its grant, but outlasts a suspension and a new key. It is listed as left behind when
-// its creator loses access.
-func TestConsequencesForWorkloads(t *testing.T) {
-	now := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
-	login := WorkloadInfo{ID: "1", Name: "k8s", Account: "shop"}
-	before := UserAccess{
-		User:      UserInfo{SignPub: RandomPublicKey(), Role: Admin, Status: Active, Machine: true},
-		Grants:    []GrantInfo{{Account: "shop", Mode: AccountFull}},
-		Workloads: []WorkloadInfo{login}, Seen: Credentials{Workloads: []WorkloadInfo{login}, Issuers: []IssuerName{"prod"}},
-	}
-	for name, c := range map[string]struct {
-		edit        func(*UserAccess)
-		ended, left int
-	}{
-		"nothing":    {func(*UserAccess) {}, 0, 0},
-		"suspension": {func(a *UserAccess) { a.User.Status = Suspended }, 0, 2},
-		"new key":    {func(a *UserAccess) { a.User.SignPub = RandomPublicKey() }, 0, 2},
-		"revoke":     {func(a *UserAccess) { a.User.Status = Revoked }, 1, 2},
-		"no grant":   {func(a *UserAccess) { a.Grants = nil }, 1, 0},
-		"a person":   {func(a *UserAccess) { a.User.Machine = false }, 1, 0},
-	} {
-		after := before
-		c.edit(&after)
-		got := ConsequencesOf(before, after, now)
-		if len(got.Ended.Workloads) != c.ended || len(got.Left.Workloads)+len(got.Left.Issuers) != c.left {
-			t.Errorf("%s: ends %+v, and leaves %+v", name, got.Ended, got.Left)
-		}
-	}
-}
-
-// A workload login is named when its grant gets an end, and when a new grant fails to bring it back. Its machine's expiry ends none.
-func TestWorkloadsAndExpiries(t *testing.T) {
-	now := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
-	soon := new(now.Add(time.Hour))
-	full := AccountRights{Mode: AccountFull}
-	machine := func(userEnd, grantEnd *time.Time, next *NextGrant) UserAccess {
-		return UserAccess{
-			User:      UserInfo{Status: Active, Machine: true, ExpiresAt: userEnd},
-			Grants:    []GrantInfo{{Account: "shop", AccountRights: full, ExpiresAt: grantEnd, Afterwards: next}},
-			Workloads: []WorkloadInfo{{ID: "1", Account: "shop"}},
-		}
-	}
-	lasting := machine(nil, nil, nil)
-	for name, c := range map[string]struct {
-		before, after        UserAccess
-		expiring, stillEnded int
-	}{
-		"the grant expires":   {lasting, machine(nil, soon, nil), 1, 0},
-		"another follows":     {lasting, machine(nil, soon, &NextGrant{AccountRights: full}), 0, 0},
-		"the machine expires": {lasting, machine(soon, nil, nil), 0, 0},
-		"renewed in time":     {machine(nil, soon, nil), lasting, 0, 0},
-		"renewed too late":    {machine(nil, &now, nil), lasting, 0, 1},
-	} {
-		if got := ConsequencesOf(c.before, c.after, now); len(got.Expiring.Workloads) != c.expiring || len(got.StillEnded) != c.stillEnded {
-			t.Errorf("%s: expiring %v, still ended %v", name, got.Expiring.Workloads, got.StillEnded)
-		}
-	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nuid"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 var errAckTimeout = errors.New("no node has confirmed it")
@@ -53,12 +54,12 @@ func (c *Conn) sendForAck(m *nats.Msg) *pendingAck {
 //
 // A message is sent either over NATS or over a publish stream (a direct connection to a node). While the ack of a
 // message sent over NATS is overdue, resends is asked to send extra copies, unless it is nil.
-func (a *pendingAck) await(ctx context.Context, c *Conn, resends *resender) (ack bus.Recorded, err error) {
+func (a *pendingAck) await(ctx context.Context, c *Conn, resends *resender) (ack protocol.Recorded, err error) {
 	defer a.release()
 
 	switch {
 	case errors.Is(a.err, nats.ErrMaxPayload):
-		return bus.Recorded{Code: bus.Invalid, Detail: "it is larger than the servers accept"}, nil
+		return protocol.Recorded{Code: bus.Invalid, Detail: "it is larger than the servers accept"}, nil
 	case a.err != nil:
 		return ack, a.err
 	}
@@ -155,7 +156,7 @@ type ackInbox struct {
 
 // ackResult is a node's acknowledgement of a published message, or the reason why none can arrive.
 type ackResult struct {
-	ack bus.Recorded
+	ack protocol.Recorded
 	err error
 }
 

@@ -6,7 +6,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // This file waits for the acks of messages that were sent over a publish stream (a direct connection to a node). Nearly
@@ -52,7 +52,7 @@ func (r *Room) collectAcks() {
 // awaitStored is the fast path for a message sent over a publish stream (a direct connection to a node). It returns the
 // ack and true if the message is reported as stored within streamSilenceTimeout of being sent. Otherwise it returns
 // false, and the caller must call await to get the outcome.
-func (a *pendingAck) awaitStored(ctx context.Context, c *Conn) (ack bus.Recorded, stored bool) {
+func (a *pendingAck) awaitStored(ctx context.Context, c *Conn) (ack protocol.Recorded, stored bool) {
 	var result ackResult
 
 	// Check without blocking first, which is much cheaper if the ack has already arrived.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // announce returns a header for nodes that are given as NAME=HOST.
@@ -53,7 +53,7 @@ func TestProfileFollowsNodes(t *testing.T) {
 func TestWhichClientsLearnAddresses(t *testing.T) {
 	own := Profile{Dir: t.TempDir(), CA: "ca.crt"}
 	system, fixed := own, own
-	system.CA, fixed.FixedAddresses = bus.SystemCA, true
+	system.CA, fixed.FixedAddresses = protocol.SystemCA, true
 	if newAddressBook(own, nil) == nil || newAddressBook(system, nil) != nil || newAddressBook(fixed, nil) != nil {
 		t.Error("only a profile with a CA of its own, and without fixed addresses, may learn")
 	}

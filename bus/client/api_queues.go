@@ -125,7 +125,7 @@ func (c *Client) Consumers(ctx context.Context, room bus.RoomID) ([]bus.Consumer
 }
 
 // DeleteConsumer deletes a member's JetStream consumer, including its read position. user is a username or key. To
-// delete a work queue's consumer, leave user empty and start name with bus.SharedConsumerPrefix. Only room owners may
+// delete a work queue's consumer, leave user empty and start name with protocol.SharedConsumerPrefix. Only room owners may
 // call it.
 func (c *Client) DeleteConsumer(ctx context.Context, room bus.RoomID, user, name string) error {
 	name, err := bus.ParseConsumerName(name)

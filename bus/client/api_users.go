@@ -139,7 +139,7 @@ func (c *Client) Access(ctx context.Context, user string) (bus.AccessInfo, error
 	return out.Access, err
 }
 
-// UserAccess returns a user's current access. Pass it to bus.ConsequencesOf to preview the effects of a change. For
+// UserAccess returns a user's current access. Pass it to impact.ConsequencesOf to preview the effects of a change. For
 // admins and auditors, the result also lists the credentials that the user has created or seen.
 func (c *Client) UserAccess(ctx context.Context, user string) (bus.UserAccess, error) {
 	out, err := getJSON[struct{ Access bus.UserAccess }](ctx, c, userPath(user).join("/credentials"))

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 )
 
 var errNoNonce = bus.E(bus.Forbidden, "the server cannot be trusted: it asked this client to sign something that is not a nonce")
@@ -52,7 +53,7 @@ func ConnectAccount(cfg DialConfig, account bus.AppAccount, options ...nats.Opti
 		nats.PingInterval(serverPingInterval),
 	}
 	if cfg.CAFile != "" {
-		defaults = append(defaults, nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return bus.LoadRootCAs(cfg.CAFile) }))
+		defaults = append(defaults, nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return userfile.LoadRootCAs(cfg.CAFile) }))
 	}
 
 	return nats.Connect(strings.Join(cfg.URLs, ","), slices.Concat(defaults, options, []nats.Option{

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // makeConcurrentChanges makes n changes at the same moment, and fails the test unless each gets its
@@ -40,18 +41,18 @@ func TestBatchingCombinesRequests(t *testing.T) {
 			writeChange(w, r.URL.Path)
 			return
 		}
-		var in struct{ Requests []bus.BatchRequest }
-		if err := json.NewDecoder(r.Body).Decode(&in); err != nil || len(in.Requests) > bus.MaxBatch {
+		var in struct{ Requests []protocol.BatchRequest }
+		if err := json.NewDecoder(r.Body).Decode(&in); err != nil || len(in.Requests) > protocol.MaxBatch {
 			t.Errorf("%d requests: %v", len(in.Requests), err)
 		}
-		var out bus.BatchResponses
+		var out protocol.BatchResponses
 		for _, one := range in.Requests {
 			status, body := http.StatusOK, fmt.Sprintf(`{"what":%q,"verified":true}`, one.Path)
 			if strings.Contains(one.Path, "room-7/") {
 				refused.Add(1)
 				status, body = http.StatusServiceUnavailable, `{}`
 			}
-			out.Answers = append(out.Answers, bus.BatchResponse{Status: status, Body: []byte(body)})
+			out.Answers = append(out.Answers, protocol.BatchResponse{Status: status, Body: []byte(body)})
 		}
 		_ = json.NewEncoder(w).Encode(out)
 	})

@@ -34,6 +34,7 @@ import (
 	"unibus.internal/bus/internal/apiconn"
 	"unibus.internal/bus/internal/nkey"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/protocol"
 )
 
 func newIdentity(t testing.TB) *sig.Identity {
@@ -93,7 +94,7 @@ func newFakeNode(t testing.TB, answer http.HandlerFunc) *fakeNode {
 			writeProblem(w, http.StatusUnauthorized, bus.Unauthenticated, "a signed request is needed", "")
 			return
 		}
-		w.Header().Set(bus.ProcessIDHeader, run)
+		w.Header().Set(protocol.ProcessIDHeader, run)
 		f.requests.Add(1)
 		f.last.Store("body", string(body))
 		r.Body = io.NopCloser(bytes.NewReader(body))
@@ -116,8 +117,8 @@ func (f *fakeNode) lastRequest(what string) string {
 func writeProblem(w http.ResponseWriter, status int, code bus.Code, detail, hint string) {
 	w.Header().Set("Content-Type", "application/problem+json")
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(bus.Problem{
-		Type: bus.ProblemType + string(code), Title: http.StatusText(status),
+	_ = json.NewEncoder(w).Encode(protocol.Problem{
+		Type: protocol.ProblemType + string(code), Title: http.StatusText(status),
 		Status: status, Detail: detail, Hint: hint, RequestID: "r1",
 	})
 }
@@ -140,7 +141,7 @@ func respondNoQuorum(w http.ResponseWriter, _ *http.Request) {
 
 // respondNoLease answers like a service that has refused a request before it had any effect.
 func respondNoLease(w http.ResponseWriter, r *http.Request) {
-	w.Header().Set(bus.EffectHeader, bus.EffectNone)
+	w.Header().Set(protocol.EffectHeader, protocol.EffectNone)
 	respondNoQuorum(w, r)
 }
 
@@ -1004,12 +1005,12 @@ func TestProxyErrorsNameTheirCause(t *testing.T) {
 		says   string
 	}{
 		"a name that is not the API's": {func(w http.ResponseWriter, r *http.Request) {
-			w.Header().Set(bus.HostStatusHeader, bus.HostUnknown)
+			w.Header().Set(protocol.HostStatusHeader, protocol.HostUnknown)
 			writeProblem(w, http.StatusUnauthorized, bus.Unauthenticated, "a signed request is needed", "")
 		}, bus.Unauthenticated, "this API does not answer to the name 127.0.0.1:"},
 		"a proxy with a Host of its own": {func(w http.ResponseWriter, r *http.Request) {
-			if r.Header.Get(bus.RequestedHostHeader) == r.Host {
-				w.Header().Set(bus.HostStatusHeader, bus.HostChanged)
+			if r.Header.Get(protocol.RequestedHostHeader) == r.Host {
+				w.Header().Set(protocol.HostStatusHeader, protocol.HostChanged)
 			}
 			writeProblem(w, http.StatusUnauthorized, bus.Unauthenticated, "a signed request is needed", "")
 		}, bus.Unauthenticated, "something before the API has changed the name 127.0.0.1:"},

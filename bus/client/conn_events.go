@@ -9,7 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // liveConn returns the NATS connection that the Conn currently uses.
@@ -33,15 +33,15 @@ func (c *Conn) requestHandover(server *serverConn) {
 // handleNotice handles a notice, which the services publish on notice.<user>.> when something about the user has
 // changed. Notices are only hints: a forged one merely causes an extra reconnect or API request.
 func (c *Conn) handleNotice(m *nats.Msg) {
-	var notice bus.Notice
+	var notice protocol.Notice
 	isParsed := json.Unmarshal(m.Data, &notice) == nil
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	switch bus.NoticeKind(strings.TrimPrefix(m.Subject, bus.NoticeSubject(c.key, ""))) {
-	case bus.NoticeRevoked:
+	switch protocol.NoticeKind(strings.TrimPrefix(m.Subject, protocol.NoticeSubject(c.key, ""))) {
+	case protocol.NoticeRevoked:
 		c.hasRevocationNotice.Store(true)
-	case bus.NoticeRotated:
+	case protocol.NoticeRotated:
 		if !isParsed || notice.Key == nil {
 			return
 		}
@@ -50,7 +50,7 @@ func (c *Conn) handleNotice(m *nats.Msg) {
 		c.hasRevocationNotice.Store(true)
 		c.log.Warn("another key has taken over from this one", "to", *notice.Key)
 		queueCallbackWith(c, c.cfg.OnRotated, *notice.Key)
-	case bus.NoticeConnectionLimit:
+	case protocol.NoticeConnectionLimit:
 		now := time.Now()
 		if !isParsed || now.Sub(c.connLimitReportedAt) < connLimitReportInterval {
 			return
@@ -58,11 +58,11 @@ func (c *Conn) handleNotice(m *nats.Msg) {
 		c.connLimitReportedAt = now
 		c.log.Warn("this user has too many connections: the oldest are closed", "most", notice.Most) // Most is the limit
 		queueCallbackWith(c, c.cfg.OnCrowded, notice.Most)
-	case bus.NoticeAdded, bus.NoticeRole, bus.NoticeReauthenticate:
+	case protocol.NoticeAdded, protocol.NoticeRole, protocol.NoticeReauthenticate:
 		// The user may have gained a room. Reconnect to get the new permissions first, and fetch the room list
 		// afterwards, so that the room is usable when OnRooms is called.
 		notify(c.handoverSignal)
-	case bus.NoticeRekey: // an encrypted room needs a new key
+	case protocol.NoticeRekey: // an encrypted room needs a new key
 		notify(c.rekeySignal)
 	default:
 		notify(c.refreshRoomsSignal)

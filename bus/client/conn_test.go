@@ -21,6 +21,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/netroute"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // recordingSigner is a signer that records what it signs.
@@ -215,14 +216,14 @@ func TestCloseLeaksNoGoroutines(t *testing.T) {
 // readmitted after the notice, and refused later.
 func TestRevokedNeedsNoticeAndAuthError(t *testing.T) {
 	for name, tt := range map[string]struct {
-		told bus.NoticeKind
+		told protocol.NoticeKind
 		from int64 // number of the first connect that is refused
 		want Status
 	}{
-		"told and refused":        {bus.NoticeRevoked, 2, Revoked},
-		"replaced and refused":    {bus.NoticeRotated, 2, Revoked},
+		"told and refused":        {protocol.NoticeRevoked, 2, Revoked},
+		"replaced and refused":    {protocol.NoticeRotated, 2, Revoked},
 		"refused":                 {"", 2, Refused},
-		"told, and refused later": {bus.NoticeRevoked, 3, Refused},
+		"told, and refused later": {protocol.NoticeRevoked, 3, Refused},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -239,9 +240,9 @@ func TestRevokedNeedsNoticeAndAuthError(t *testing.T) {
 						return false
 					}
 				case strings.HasPrefix(line, "SUB notice.") && connects.Load() == 1 && tt.told != "":
-					body, _ := json.Marshal(bus.Notice{V: 1, Key: new(id.Key())})
+					body, _ := json.Marshal(protocol.Notice{V: 1, Key: new(id.Key())})
 					sid := line[strings.LastIndexByte(line, ' ')+1:]
-					say(fmt.Sprintf("MSG %s %s %d\r\n%s", bus.NoticeSubject(id.Key(), tt.told), sid, len(body), body))
+					say(fmt.Sprintf("MSG %s %s %d\r\n%s", protocol.NoticeSubject(id.Key(), tt.told), sid, len(body), body))
 				case line == "PING":
 					say("PONG")
 					return pings.Add(1) <= 2 // close the connection after the pings that a connect needs

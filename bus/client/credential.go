@@ -15,7 +15,9 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/nkey"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/bus/wire/secrets"
+	"unibus.internal/bus/wire/userfile"
 )
 
 // A credential is bus.CredentialPrefix, followed by these parts in lower-case base32:
@@ -23,7 +25,7 @@ import (
 //	1 byte    credentialVersion
 //	32 bytes  the seed
 //	JSON      credentialAddresses; later releases may add keys
-//	DER       the certificates of the CA; none stands for bus.SystemCA
+//	DER       the certificates of the CA; none stands for protocol.SystemCA
 //	4 bytes   CRC-32 of the above, which every version must keep in this place
 //
 // The seed comes first, so that bus.RedactSecrets still finds it if a line break has split the text.
@@ -42,7 +44,7 @@ type credentialAddresses struct {
 // user's private key. "unibusctl credential create" prints one as a single line, which [ParseCredential] decodes.
 // Printing a Credential with package fmt does not reveal the key.
 type Credential struct {
-	// Profile contains the addresses and inline CA certificates (see [bus.IsInlineCA]). It doesn't refer to any directory
+	// Profile contains the addresses and inline CA certificates (see [userfile.IsInlineCA]). It doesn't refer to any directory
 	// or file.
 	Profile  Profile
 	Identity *sig.Identity
@@ -85,11 +87,11 @@ func FormatCredential(p Profile, seed []byte) (string, error) {
 // readCertificates reads the PEM certificates of ca, which is a file name or inline PEM text, and returns them as
 // concatenated DER. It skips anything that isn't a valid certificate. It returns nil for the system's CAs.
 func readCertificates(ca string) (der []byte, err error) {
-	if ca == bus.SystemCA {
+	if ca == protocol.SystemCA {
 		return nil, nil
 	}
 
-	pemText, err := bus.ReadCA(ca)
+	pemText, err := userfile.ReadCA(ca)
 	if err != nil {
 		return nil, err
 	}
@@ -109,7 +111,7 @@ func readCertificates(ca string) (der []byte, err error) {
 // ParseCredential decodes a credential, ignoring surrounding quotes and all white space. Errors have the code
 // bus.Invalid and never include any of the input, so they are safe to log.
 func ParseCredential(text []byte) (*Credential, error) {
-	decoded, err := bus.DecodeText("the credential", text)
+	decoded, err := userfile.DecodeText("the credential", text)
 	if err != nil {
 		return nil, err
 	}
@@ -176,7 +178,7 @@ func decodeCredential(rawSeed, rest []byte) (*Credential, error) {
 		profile.CA += string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate.Raw}))
 	}
 	if profile.CA == "" {
-		profile.CA = bus.SystemCA
+		profile.CA = protocol.SystemCA
 	}
 
 	seed := nkey.EncodeSeed(nkeys.PrefixByteUser, rawSeed)

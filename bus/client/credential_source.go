@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 )
 
 // CredentialVariable is the environment variable that holds a Credential.
@@ -21,7 +22,7 @@ const CredentialVariable = "UNIBUS_CREDENTIAL"
 // $UNIBUS_CREDENTIAL, which can contain either the credential or such a path. Setting both variables is an error,
 // because they could refer to different users.
 //
-// A file must pass the checks of [bus.ReadSecret], and a pipe can only be read once. In the result, Profile.Name
+// A file must pass the checks of [userfile.ReadSecret], and a pipe can only be read once. In the result, Profile.Name
 // describes where the credential came from. All errors have the code bus.Invalid.
 func OpenCredential(getenv func(string) string, name string, stdin io.Reader) (*Credential, error) {
 	credentialVar := getenv(CredentialVariable)
@@ -80,13 +81,13 @@ func isCredentialFile(name string) bool {
 func readCredentialFile(path string, stdin io.Reader) ([]byte, error) {
 	const limit = 4 * maxCredentialSize // room for the text as UTF-16, with line breaks
 	if path == "-" || path == "/dev/stdin" {
-		return bus.ReadAll(stdin, limit)
+		return userfile.ReadAll(stdin, limit)
 	}
 
 	if info, err := os.Stat(path); err != nil || info.Mode()&fs.ModeNamedPipe == 0 {
-		return bus.ReadSecret(path)
+		return userfile.ReadSecret(path)
 	}
-	return bus.ReadFile(path, limit)
+	return userfile.ReadFile(path, limit)
 }
 
 // parseCredentialFrom parses a credential, and records where it came from in the result or the error.

@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/bus/wire/secrets"
 )
 
@@ -32,7 +33,7 @@ func inlineCA(c *x509.Certificate) string {
 func newCredential(t *testing.T) (text string, f *fakeNode) {
 	t.Helper()
 	f = newFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set(bus.NodesHeader, announce("n1="+r.Host+" n2=127.0.0.1:2 n3=127.0.0.1:3"))
+		w.Header().Set(protocol.NodesHeader, announce("n1="+r.Host+" n2=127.0.0.1:2 n3=127.0.0.1:3"))
 		_, _ = w.Write([]byte(`{"user":{"rooms":[]}}`))
 	})
 	text, err := FormatCredential(Profile{APIURLs: []string{f.URL}, NATSURLs: []string{"tls://n1:4250"}, CA: inlineCA(f.Certificate())}, []byte(credentialSeed))

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // fakeDurableRoom fakes the stored messages and the feed of room ops.
@@ -43,7 +44,7 @@ func newFakeDurableRoom(t *testing.T, reader *testUser) *fakeDurableRoom {
 		}
 		if words := strings.Fields(line); strings.HasPrefix(line, "SUB feed.ops.") {
 			d.feed = func(m bus.StoredMessage) {
-				header := fmt.Sprintf("NATS/1.0\r\n%s: %d\r\n%s: %s\r\n\r\n", bus.SequenceHeader, m.Seq, bus.TimeHeader,
+				header := fmt.Sprintf("NATS/1.0\r\n%s: %d\r\n%s: %s\r\n\r\n", protocol.SequenceHeader, m.Seq, protocol.TimeHeader,
 					m.Time.Format(time.RFC3339Nano))
 				say(fmt.Sprintf("HMSG feed.ops.%s.disk %s %d %d\r\n%s%s", m.Sender.NKey(), words[len(words)-1],
 					len(header), len(header)+len(m.Data), header, m.Data))

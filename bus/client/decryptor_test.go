@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // encryptedMessage is a message of an encrypted room.
@@ -38,7 +39,7 @@ func (u *testUser) subscribeTo(t testing.TB, letters []encryptedMessage, handler
 			say("PONG")
 		case strings.HasPrefix(line, "SUB room.ops."):
 			for _, l := range letters {
-				say(fmt.Sprintf("MSG %s %s %d\r\n%s", bus.RoomSubject("ops", l.from, "disk"), words[len(words)-1],
+				say(fmt.Sprintf("MSG %s %s %d\r\n%s", protocol.RoomSubject("ops", l.from, "disk"), words[len(words)-1],
 					len(l.data), l.data))
 			}
 		}

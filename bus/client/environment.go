@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/userfile"
 )
 
 // Environment builds the configuration for [ConnectAccount] or [Dial] from environment variables. Pass os.Getenv. It
@@ -95,7 +96,7 @@ func unsetVariableError(name string) error {
 // readIdentity reads a user's nkey seed from file. Its errors refer to UNIBUS_IDENTITY, the variable that sets this
 // file.
 func readIdentity(file string) (*sig.Identity, error) {
-	seed, err := bus.ReadSecret(file)
+	seed, err := userfile.ReadSecret(file)
 	if err != nil {
 		hint := "unibusctl env"
 		if e := (*bus.Error)(nil); errors.As(err, &e) {

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/seal"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // These examples need a cluster, so TestMain skips them. TestSDK in test/rooms compiles this file
@@ -335,7 +336,7 @@ func ExampleQueue_Consume() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	fmt.Printf("%s: %s\n", letter.Data, letter.Header.Get(bus.DeadLetterReasonHeader))
+	fmt.Printf("%s: %s\n", letter.Data, letter.Header.Get(protocol.DeadLetterReasonHeader))
 	// Output:
 	// resized cat.jpg
 	// notes.txt: terminated: not an image

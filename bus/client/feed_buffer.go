@@ -8,7 +8,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // feedBuffer holds the messages that a RoomSubscription has received over NATS from a durable room but not yet
@@ -76,8 +76,8 @@ func (b *feedBuffer) release(m Message) {
 // buffers, or an announcement of the newest sequence number. It never blocks. If the buffer is full, it keeps only the
 // sequence number, and the message is fetched from the API later.
 func (r *RoomSubscription) handleFeedMessage(m *nats.Msg) {
-	if m.Subject == bus.StreamHeadSubject(r.room.id) {
-		var head bus.StreamHead
+	if m.Subject == protocol.StreamHeadSubject(r.room.id) {
+		var head protocol.StreamHead
 		if json.Unmarshal(m.Data, &head) == nil {
 			r.feed.recordHighestSeq(head.Seq)
 			if head.Hidden != 0 && r.opts.OnHidden != nil { // a message was just deleted
@@ -88,8 +88,8 @@ func (r *RoomSubscription) handleFeedMessage(m *nats.Msg) {
 	}
 
 	_, sender, topic, err := r.senders.ParseRoomSubject(m.Subject)
-	seq, seqErr := strconv.ParseUint(m.Header.Get(bus.SequenceHeader), 10, 64)
-	storedAt, timeErr := time.Parse(time.RFC3339Nano, m.Header.Get(bus.TimeHeader))
+	seq, seqErr := strconv.ParseUint(m.Header.Get(protocol.SequenceHeader), 10, 64)
+	storedAt, timeErr := time.Parse(time.RFC3339Nano, m.Header.Get(protocol.TimeHeader))
 	if err != nil || seqErr != nil || timeErr != nil || seq == 0 {
 		return // not a message that a node has stored
 	}

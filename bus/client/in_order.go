@@ -3,8 +3,8 @@ package client
 import (
 	"iter"
 
-	"unibus.internal/bus"
 	"unibus.internal/bus/internal/ordering"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // InOrder reorders the stored messages of a durable room, so that each sender's messages appear once and in the order
@@ -68,5 +68,5 @@ func yieldReady(r *ordering.Reader[Message], yield func(Message, error) bool) bo
 
 // label returns what package ordering needs to know about a stored message.
 func (m Message) label() ordering.Label {
-	return ordering.Label{Sender: m.Sender, Seq: m.Seq, Order: m.Header.Get(bus.OrderHeader)}
+	return ordering.Label{Sender: m.Sender, Seq: m.Seq, Order: m.Header.Get(protocol.OrderHeader)}
 }

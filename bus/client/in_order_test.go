@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // storedMessages yields messages as a room has stored them. Each is written as SENDER:N:BASE, or
@@ -21,7 +22,7 @@ func storedMessages(senders map[byte]bus.UserKey, all []string, end error) iter.
 		for i, s := range all {
 			m := Message{Sender: senders[s[0]], Seq: uint64(i) + 1, Data: []byte(s), Header: nats.Header{}}
 			if f := strings.Split(s, ":"); len(f) == 3 {
-				m.Header.Set(bus.OrderHeader, "session "+f[1]+" "+f[2])
+				m.Header.Set(protocol.OrderHeader, "session "+f[1]+" "+f[2])
 			}
 			if !yield(m, nil) {
 				return

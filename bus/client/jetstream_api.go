@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/pace"
+	"unibus.internal/bus/wire/protocol"
 )
 
 const (
@@ -37,7 +38,7 @@ func (c *Conn) callJetStream(ctx context.Context, subject string, request, respo
 	var envelope struct {
 		Error *jetstream.APIError `json:"error"`
 	}
-	m, wasRetried, err := c.requestUntilAnswered(ctx, bus.JetStreamPrefix(c.key)+"."+subject,
+	m, wasRetried, err := c.requestUntilAnswered(ctx, protocol.JetStreamPrefix(c.key)+"."+subject,
 		body, func(m *nats.Msg) error {
 			envelope.Error = nil
 			_ = json.Unmarshal(m.Data, &envelope) // a malformed reply is reported when it is decoded below

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // ErrTopicChanged means that a conditional publish was rejected because the topic's newest message is not the expected
@@ -77,13 +78,13 @@ func (r *Room) addCondition(ctx context.Context, m *nats.Msg, topic string, last
 	}
 
 	m.Header.Set(jetstream.ExpectedLastSubjSeqHeader, strconv.FormatUint(lastSeq, 10))
-	m.Header.Set(jetstream.ExpectedLastSubjSeqSubjHeader, bus.StoreTopic(r.id, topic))
+	m.Header.Set(jetstream.ExpectedLastSubjSeqSubjHeader, protocol.StoreTopic(r.id, topic))
 	return bus.CheckHeaders(m.Header)
 }
 
 // topicChangedError returns an error that wraps ErrTopicChanged if ack reports that the condition of a conditional
 // publish failed. Otherwise it returns nil.
-func (r *Room) topicChangedError(ack bus.Recorded, topic string) error {
+func (r *Room) topicChangedError(ack protocol.Recorded, topic string) error {
 	actualSeq, hasPrefix := strings.CutPrefix(ack.Detail, "wrong last sequence: ")
 	if !hasPrefix || ack.Code != bus.Conflict {
 		return nil

@@ -15,6 +15,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // TestMain checks that no goroutine outlives the tests. It skips the examples, which would create
@@ -64,7 +65,7 @@ func newFlakyBus(t *testing.T) *flakyBus {
 			return false
 		case strings.HasPrefix(line, "SUB notice.") && w.revoke.Load():
 			subject, id, _ := strings.Cut(strings.TrimPrefix(line, "SUB "), " ")
-			say("MSG " + strings.TrimSuffix(subject, ">") + string(bus.NoticeRevoked) + " " + id + " 7\r\n{\"v\":1}")
+			say("MSG " + strings.TrimSuffix(subject, ">") + string(protocol.NoticeRevoked) + " " + id + " 7\r\n{\"v\":1}")
 		case line == "PING":
 			if w.hint.CompareAndSwap(true, false) {
 				say(`INFO {"server_id":"NX","version":"2.15.2","proto":1,"headers":true,"max_payload":1048576,"ldm":true}`)

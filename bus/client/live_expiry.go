@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/apiconn"
 	"unibus.internal/bus/internal/pace"
+	"unibus.internal/bus/wire/protocol"
 )
 
 const (
@@ -29,7 +30,7 @@ type requestExpiry struct {
 	notBefore time.Time // the earliest time at which the request can have been sent, as far as this process can tell
 }
 
-// formatExpiry returns the value of bus.ExpiresHeader, on the cluster's clock, for a live request whose sender waits
+// formatExpiry returns the value of protocol.ExpiresHeader, on the cluster's clock, for a live request whose sender waits
 // until deadline. Two hosts' estimates of that clock can differ by apiconn.ClockResolution, so the request is valid for at
 // least that long.
 func (c *Conn) formatExpiry(deadline time.Time) string {
@@ -41,10 +42,10 @@ func (c *Conn) formatExpiry(deadline time.Time) string {
 	return clusterNow.Add(max(time.Until(deadline), apiconn.ClockResolution)).UTC().Format(time.RFC3339Nano)
 }
 
-// extractExpiryHeader removes bus.ExpiresHeader from a live request that has just arrived, and returns its expiry.
+// extractExpiryHeader removes protocol.ExpiresHeader from a live request that has just arrived, and returns its expiry.
 func (c *Conn) extractExpiryHeader(m *nats.Msg) requestExpiry {
-	at, err := time.Parse(time.RFC3339Nano, m.Header.Get(bus.ExpiresHeader))
-	m.Header.Del(bus.ExpiresHeader)
+	at, err := time.Parse(time.RFC3339Nano, m.Header.Get(protocol.ExpiresHeader))
+	m.Header.Del(protocol.ExpiresHeader)
 	if len(m.Header) == 0 {
 		m.Header = nil
 	}
@@ -61,7 +62,7 @@ func (c *Conn) extractExpiryHeader(m *nats.Msg) requestExpiry {
 // bus.Unavailable error, and you must not process the request. SubscribeRequests checks this before calling your
 // handler, so you only need CheckRequest if you process a request later.
 //
-// Requests from other NATS clients expire according to their bus.ExpiresHeader, or after a minute. Before reporting an
+// Requests from other NATS clients expire according to their protocol.ExpiresHeader, or after a minute. Before reporting an
 // expiry, CheckRequest consults the cluster's clock, which can take 2 s.
 func (r *Room) CheckRequest(ctx context.Context, m Message) error {
 	if m.replySubject == "" {

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/nkey"
 	"unibus.internal/bus/internal/pace"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // maxRequestTimeout is the longest that a live request can last. After that, the nodes stop forwarding its responses.
@@ -34,8 +35,8 @@ func (e *ResponseError) Error() string { return e.Description + " (" + strconv.I
 // Err returns the failure that a responder reported in this response, or nil. The error is a *bus.Error that wraps a
 // *ResponseError. Its code is bus.Invalid for response codes 400 to 499, and bus.Internal otherwise.
 func (m Message) Err() error {
-	description := m.Header.Get(bus.ServiceErrorHeader)
-	codeText := m.Header.Get(bus.ServiceErrorCodeHeader)
+	description := m.Header.Get(protocol.ServiceErrorHeader)
+	codeText := m.Header.Get(protocol.ServiceErrorCodeHeader)
 	if description == "" && codeText == "" {
 		return nil
 	}
@@ -99,7 +100,7 @@ func (r *Room) RequestMany(ctx context.Context, topic string, data []byte, opts 
 		defer request.responses.close()
 
 		deadline, _ := ctx.Deadline()
-		request.message.Header.Set(bus.ExpiresHeader, r.conn.formatExpiry(deadline))
+		request.message.Header.Set(protocol.ExpiresHeader, r.conn.formatExpiry(deadline))
 
 		// Send the request, and wait for the first response.
 		response, err := request.sendUntilDelivered(ctx)
@@ -142,10 +143,10 @@ func (r *Room) newLiveRequest(topic string, data []byte, opts RequestOptions) (*
 	}
 
 	m := &nats.Msg{
-		Subject: bus.RequestSubject(r.id, r.conn.key, topic), Reply: responses.subject, Header: nats.Header{}, Data: data,
+		Subject: protocol.RequestSubject(r.id, r.conn.key, topic), Reply: responses.subject, Header: nats.Header{}, Data: data,
 	}
 	maps.Copy(m.Header, opts.Header)
-	m.Header.Set(bus.ErrorsHeader, "true") // ask for an error response, instead of a timeout, if the request can't be delivered
+	m.Header.Set(protocol.ErrorsHeader, "true") // ask for an error response, instead of a timeout, if the request can't be delivered
 	return &liveRequest{room: r, topic: topic, message: m, responses: responses}, nil
 }
 
@@ -198,14 +199,14 @@ func (r *liveRequest) attempt(ctx context.Context) (response Message, canRetry b
 	}
 
 	// The node that forwards requests sets this header if it couldn't deliver the request.
-	switch code := bus.Code(m.Header.Get(bus.RefusedHeader)); code {
+	switch code := bus.Code(m.Header.Get(protocol.RefusedHeader)); code {
 	case "":
 		return r.toMessage(m), false, nil
 	case bus.NotFound:
 		return Message{}, false, bus.E(bus.Unavailable, "topic %s of room %s has %w", r.topic, r.room.id, ErrNoResponders)
 	default:
-		rejection := bus.E(code, "%s", m.Header.Get(bus.ServiceErrorHeader))
-		return Message{}, code == bus.Unavailable, rejection.WithRoomReason(bus.ErrorReason(m.Header.Get(bus.ReasonHeader)), r.room.id)
+		rejection := bus.E(code, "%s", m.Header.Get(protocol.ServiceErrorHeader))
+		return Message{}, code == bus.Unavailable, rejection.WithRoomReason(bus.ErrorReason(m.Header.Get(protocol.ReasonHeader)), r.room.id)
 	}
 }
 
@@ -225,7 +226,7 @@ func (r *liveRequest) nextResponse(ctx context.Context, idle time.Duration) (Mes
 			return Message{}, bus.E(bus.Unavailable, "more responses may follow: %w", err)
 		case err != nil:
 			return Message{}, err
-		case m.Header.Get(bus.RefusedHeader) == "": // skip a node's delivery errors, which aren't responses
+		case m.Header.Get(protocol.RefusedHeader) == "": // skip a node's delivery errors, which aren't responses
 			return r.toMessage(m), nil
 		}
 	}
@@ -234,7 +235,7 @@ func (r *liveRequest) nextResponse(ctx context.Context, idle time.Duration) (Mes
 // toMessage converts a NATS response to a Message. Its Sender is zero unless the responder identified itself.
 func (r *liveRequest) toMessage(m *nats.Msg) Message {
 	response := Message{Room: r.room.id, Topic: r.topic, Data: m.Data, Header: m.Header}
-	if name := m.Header.Get(bus.ResponderHeader); name != "" {
+	if name := m.Header.Get(protocol.ResponderHeader); name != "" {
 		// The node that forwarded the response has validated the key. Doing so again would be most of the cost of a
 		// response.
 		if key, err := nkey.DecodeUser(name); err == nil {

@@ -14,6 +14,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/pace"
+	"unibus.internal/bus/wire/protocol"
 )
 
 const (
@@ -70,7 +71,7 @@ func (r *Room) SubscribeRequests(ctx context.Context, opts ResponderOptions, han
 	}
 
 	sub, err := r.conn.subscribe(&Subscription{
-		conn: r.conn, subject: bus.RequestTopicSubscribe(r.id, topic), topic: topic, queue: opts.Queue, room: r.id,
+		conn: r.conn, subject: protocol.RequestTopicSubscribe(r.id, topic), topic: topic, queue: opts.Queue, room: r.id,
 		isResponder: true, hadAccess: true, handler: handleUnlessExpired,
 	})
 	if err != nil {
@@ -97,7 +98,7 @@ func (r *Room) awaitResponderPermission(ctx context.Context, topic string) error
 
 		// Test the permission by subscribing to a subject on which no real request arrives. A request's subject is
 		// PREFIX.SENDER.TOPIC, so use PREFIX._probe. (RequestSubscribe returns "PREFIX.>".)
-		probeSubject := strings.TrimSuffix(bus.RequestSubscribe(r.id), ">") + "_probe"
+		probeSubject := strings.TrimSuffix(protocol.RequestSubscribe(r.id), ">") + "_probe"
 
 		// A member who is restricted to some topics may subscribe only to those, so add one: PREFIX._probe.TOPIC.
 		if filters := r.conn.topicPermissions(r.id).Readable(topic); len(filters) > 0 {
@@ -160,14 +161,14 @@ func (r *Room) ReplyError(ctx context.Context, to Message, code int, description
 	}, bus.Truncate(description, maxErrorDescription))
 
 	return r.respond(ctx, to, data, nats.Header{
-		bus.ServiceErrorHeader:     {cmp.Or(strings.TrimSpace(description), "failed")},
-		bus.ServiceErrorCodeHeader: {strconv.Itoa(code)},
+		protocol.ServiceErrorHeader:     {cmp.Or(strings.TrimSpace(description), "failed")},
+		protocol.ServiceErrorCodeHeader: {strconv.Itoa(code)},
 	})
 }
 
 // respond publishes a response to a live request, on a subject that identifies this user as the responder.
 func (r *Room) respond(ctx context.Context, request Message, data []byte, header nats.Header) error {
-	subject, ok := bus.ResponseSubject(r.id, r.conn.key, request.replySubject)
+	subject, ok := protocol.ResponseSubject(r.id, r.conn.key, request.replySubject)
 	if !ok {
 		return bus.E(bus.Invalid, "the message is not a live request of room %s", r.id)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/ordering"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // maxSeenResponses limits how many response ids a request remembers for deduplication, so that a responder cannot
@@ -50,7 +51,7 @@ func (in *responseInbox) open(c *Conn) (*responseQueue, error) {
 
 	// Subscribe to the inbox on first use.
 	if in.prefix == "" {
-		prefix := bus.InboxPrefix(c.key) + "." + nuid.Next() + "."
+		prefix := protocol.InboxPrefix(c.key) + "." + nuid.Next() + "."
 		deliver := func(m *nats.Msg) { in.deliver(strings.TrimPrefix(m.Subject, prefix), m) }
 		if _, err := c.subscribe(&Subscription{conn: c, subject: prefix + "*", rawHandler: deliver}); err != nil {
 			return nil, err
@@ -82,7 +83,7 @@ func (in *responseInbox) deliver(id string, m *nats.Msg) {
 
 	if messageID := m.Header.Get(messageIDHeader); messageID != "" && len(messageID) <= ordering.MaxDedupIDLength {
 		// Copy the strings, so that they don't keep all headers in memory.
-		key := [2]string{strings.Clone(m.Header.Get(bus.ResponderHeader)), strings.Clone(messageID)}
+		key := [2]string{strings.Clone(m.Header.Get(protocol.ResponderHeader)), strings.Clone(messageID)}
 		if q.seen[key] {
 			return
 		}

@@ -13,6 +13,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/safefile"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/bus/wire/userfile"
 )
 
 // Profile holds a user's connection settings: the addresses of the cluster, its CA and the user's key. It is stored as
@@ -24,7 +26,7 @@ type Profile struct {
 
 	APIURLs  []string `json:"api_urls"`
 	NATSURLs []string `json:"nats_urls"`
-	CA       string   `json:"ca"`                 // file with the CA of the servers, or bus.SystemCA
+	CA       string   `json:"ca"`                 // file with the CA of the servers, or protocol.SystemCA
 	Identity string   `json:"identity"`           // file with the seed, one line SU...
 	Trust    string   `json:"trust,omitempty"`    // file for FileTrust; empty: next to the identity
 	OpsSeed  string   `json:"ops_seed,omitempty"` // seed file of a cluster operator, for unibusctl --direct
@@ -101,7 +103,7 @@ func SelectedProfile(getenv func(string) string) string {
 		return ""
 	}
 
-	data, err := bus.ReadText(filepath.Join(dir, selectedProfileFile))
+	data, err := userfile.ReadText(filepath.Join(dir, selectedProfileFile))
 	if err != nil {
 		return ""
 	}
@@ -117,7 +119,7 @@ func SelectedProfile(getenv func(string) string) string {
 // there is no profile, and a bus.Invalid error if it cannot be read.
 func readProfile(dir string) (Profile, error) {
 	p := Profile{Name: filepath.Base(dir), Dir: dir}
-	data, err := bus.ReadText(filepath.Join(dir, profileFile))
+	data, err := userfile.ReadText(filepath.Join(dir, profileFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return Profile{}, bus.E(bus.NotFound, "there is no profile %s: %w", p.Name, err).WithHint("unibusctl profile list")
 	}
@@ -133,7 +135,7 @@ func readProfile(dir string) (Profile, error) {
 	}
 
 	for _, file := range p.files() {
-		isSystemCA := file == &p.CA && p.CA == bus.SystemCA // a keyword, and not a path
+		isSystemCA := file == &p.CA && p.CA == protocol.SystemCA // a keyword, and not a path
 		if *file != "" && !filepath.IsAbs(*file) && !isSystemCA {
 			*file = filepath.Join(dir, *file)
 		}
@@ -216,7 +218,7 @@ func (p Profile) Save() error {
 	for _, file := range stored.files() {
 		if rel, err := filepath.Rel(p.Dir, *file); err == nil && filepath.IsLocal(rel) {
 			*file = rel
-			if rel == bus.SystemCA {
+			if rel == protocol.SystemCA {
 				*file = "./" + rel // otherwise the file's name would be read as the keyword for the system's CAs
 			}
 		}

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/ordering"
 	"unibus.internal/bus/seal"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // OutgoingMessage is a message to send.
@@ -429,7 +430,7 @@ func (r *Room) startSend(ctx context.Context, m *nats.Msg, future *PublishFuture
 	number := r.lastNumber
 	future.number = number
 	r.unacked[number] = struct{}{}
-	m.Header.Set(bus.OrderHeader, ordering.Header{Session: r.session, Number: number, Base: r.lowestUnacked()}.Encode())
+	m.Header.Set(protocol.OrderHeader, ordering.Header{Session: r.session, Number: number, Base: r.lowestUnacked()}.Encode())
 	ack := r.sendFirstAttempt(m)
 	r.conn.publishMu.RUnlock() // taken by lockForPublish
 
@@ -502,7 +503,7 @@ func (r *Room) finishSent(future *PublishFuture, seq uint64, err error) {
 
 // recordStored records what the ack of a stored message says: whether the message was a duplicate, and which node leads
 // the room.
-func (r *Room) recordStored(future *PublishFuture, attempt *pendingAck, ack bus.Recorded) {
+func (r *Room) recordStored(future *PublishFuture, attempt *pendingAck, ack protocol.Recorded) {
 	future.duplicate = ack.Duplicate
 	r.lastAckedSend.advance(attempt.sentAt)
 	if ack.Leader != "" && ack.Leader != r.leader.Load() {
@@ -548,17 +549,17 @@ func (r *Room) buildMessage(o OutgoingMessage) (topic string, m *nats.Msg, err e
 
 	m = nats.NewMsg(r.subjectPrefix + topic)
 	for name, values := range o.Header {
-		if !bus.IsKeptHeader(name) || len(values) != 1 {
+		if !protocol.IsKeptHeader(name) || len(values) != 1 {
 			return "", nil, bus.E(bus.Invalid, "invalid header %.64q: it must have one value, and its name must begin with %s "+
 				"or be traceparent, tracestate or Content-Type", name, bus.HeaderPrefix)
 		}
 		m.Header[name] = values
 	}
-	m.Header.Set(bus.MessageIDHeader, o.ID)
+	m.Header.Set(protocol.MessageIDHeader, o.ID)
 
 	if r.durable && len(o.Header) > 0 {
 		// Check the headers' limits with a placeholder for the order header. startSend sets the real numbers.
-		m.Header.Set(bus.OrderHeader, ordering.Header{Session: r.session, Number: 1, Base: 1}.Encode())
+		m.Header.Set(protocol.OrderHeader, ordering.Header{Session: r.session, Number: 1, Base: 1}.Encode())
 		if err := bus.CheckHeaders(m.Header); err != nil {
 			return "", nil, err
 		}

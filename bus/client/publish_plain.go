@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/pace"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // checkWriteDenied decides whether to give up after a failed attempt to publish in room id. It returns a bus.Forbidden
@@ -200,7 +201,7 @@ func (c *Conn) Publish(ctx context.Context, room bus.RoomID, topic string, data 
 		return err
 	}
 
-	m := nats.NewMsg(bus.RoomSubject(room, c.key, topic))
+	m := nats.NewMsg(protocol.RoomSubject(room, c.key, topic))
 	m.Data = data
 	m.Header.Set(messageIDHeader, nuid.Next())
 	if err := c.publishAndWait(ctx, room, m); !errors.Is(err, errDenied) {

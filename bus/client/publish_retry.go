@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/ordering"
 	"unibus.internal/bus/internal/pace"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // retryUntilStored waits for the acknowledgement of attempt, and resends m until it is stored or rejected for good, or
@@ -63,7 +64,7 @@ type publishRetry struct {
 
 // awaitAck waits for the acknowledgement of attempt, and sends extra copies of the message while it is overdue. It also
 // records whether the message may have been stored without our knowing.
-func (p *publishRetry) awaitAck(ctx context.Context, attempt *pendingAck) (bus.Recorded, error) {
+func (p *publishRetry) awaitAck(ctx context.Context, attempt *pendingAck) (protocol.Recorded, error) {
 	resends := resender{room: p.room, message: p.message, number: p.future.number, attempt: attempt} // sends the extra copies
 	ack, err := attempt.await(ctx, p.room.conn, &resends)
 	hasCopies := resends.stop()
@@ -78,7 +79,7 @@ func (p *publishRetry) awaitAck(ctx context.Context, attempt *pendingAck) (bus.R
 // handleRejection handles a negative ack, in which a node says why it didn't store the message. It returns the
 // publish's final error, or nil if another attempt may succeed. p.maybeStored says that an earlier attempt went
 // unanswered, and so may have stored the message.
-func (p *publishRetry) handleRejection(ctx context.Context, ack bus.Recorded) error {
+func (p *publishRetry) handleRejection(ctx context.Context, ack protocol.Recorded) error {
 	// Forbidden is final only after a grace period, in which the nodes may still learn of a new permission.
 	isForbidden := ack.Code == bus.Forbidden && time.Since(p.graceStartedAt) > permissionGracePeriod
 	if isForbidden || ack.Code == bus.Invalid {
@@ -123,7 +124,7 @@ func (p *publishRetry) handleRejection(ctx context.Context, ack bus.Recorded) er
 	return nil
 }
 
-func (p *publishRetry) rejectionError(ack bus.Recorded) *bus.Error {
+func (p *publishRetry) rejectionError(ack protocol.Recorded) *bus.Error {
 	return bus.E(ack.Code, "room %s refuses the message: %s", p.room.id, ack.Detail)
 }
 
@@ -210,7 +211,7 @@ func (p *publishRetry) resend(ctx context.Context) (*pendingAck, error) {
 
 	// Update the order header, because earlier messages may have been stored or abandoned meanwhile.
 	r.mu.Lock()
-	p.message.Header.Set(bus.OrderHeader, ordering.Header{Session: r.session, Number: p.future.number, Base: r.lowestUnacked()}.Encode())
+	p.message.Header.Set(protocol.OrderHeader, ordering.Header{Session: r.session, Number: p.future.number, Base: r.lowestUnacked()}.Encode())
 	r.mu.Unlock()
 
 	return r.conn.sendForAck(p.message), nil

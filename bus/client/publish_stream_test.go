@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	lines "unibus.internal/bus/wire/line"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // Bursts of messages use a publish stream to the leader's node. Whatever happens to the stream, each
@@ -26,17 +27,17 @@ func TestPublishStreamFallsBackToSubjects(t *testing.T) {
 		"it works": {serves: true, answer: func(_ net.Conn, out *lines.Outbox, _ int64, m lines.Message,
 			store func(string) uint64,
 		) {
-			out.Put(lines.Ack{ID: m.ID, Seq: store(m.Header[bus.MessageIDHeader][0]), Leader: "n2"})
+			out.Put(lines.Ack{ID: m.ID, Seq: store(m.Header[protocol.MessageIDHeader][0]), Leader: "n2"})
 		}},
 		"it refuses": {answer: func(_ net.Conn, out *lines.Outbox, _ int64, m lines.Message, _ func(string) uint64) {
 			out.Put(lines.Ack{ID: m.ID, Code: bus.Conflict, Detail: "full"})
 		}},
 		"it freezes": {answer: func(net.Conn, *lines.Outbox, int64, lines.Message, func(string) uint64) {}},
 		"it stores, and hangs": {answer: func(_ net.Conn, _ *lines.Outbox, _ int64, m lines.Message, store func(string) uint64) {
-			store(m.Header[bus.MessageIDHeader][0])
+			store(m.Header[protocol.MessageIDHeader][0])
 		}},
 		"it stores, and ends": {answer: func(conn net.Conn, _ *lines.Outbox, _ int64, m lines.Message, store func(string) uint64) {
-			store(m.Header[bus.MessageIDHeader][0])
+			store(m.Header[protocol.MessageIDHeader][0])
 			_ = conn.Close()
 		}},
 		"it talks nonsense": {answer: func(conn net.Conn, _ *lines.Outbox, _ int64, _ lines.Message, _ func(string) uint64) {
@@ -67,9 +68,9 @@ func TestPublishStreamFallsBackToSubjects(t *testing.T) {
 					inboxes.add(line)
 				case strings.HasPrefix(line, "HPUB room.d."):
 					pub = line
-				case strings.HasPrefix(line, bus.MessageIDHeader+": "):
+				case strings.HasPrefix(line, protocol.MessageIDHeader+": "):
 					inboxes.answer(say, pub, fmt.Sprintf(`{"seq":%d,"leader":"n2"}`,
-						store(strings.TrimSpace(line[len(bus.MessageIDHeader)+2:]))))
+						store(strings.TrimSpace(line[len(protocol.MessageIDHeader)+2:]))))
 				}
 				return true
 			})

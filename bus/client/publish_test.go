@@ -17,6 +17,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/seal"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // Publish returns nil only when the server has the message. It returns Forbidden if
@@ -224,7 +225,7 @@ func TestPublishWaitsWhileSuspended(t *testing.T) {
 			return false
 		case line == "PING":
 			say("PONG")
-		case strings.HasPrefix(line, "SUB notice.") && strings.HasSuffix(words[1], "."+string(bus.NoticeAdmitted)) &&
+		case strings.HasPrefix(line, "SUB notice.") && strings.HasSuffix(words[1], "."+string(protocol.NoticeAdmitted)) &&
 			suspended.Load():
 			say(fmt.Sprintf("-ERR 'Permissions Violation for Subscription to %q'", words[1]))
 		case strings.HasPrefix(line, "SUB "):
@@ -390,7 +391,7 @@ func TestPossibleDuplicateIsSentAlone(t *testing.T) {
 			say("PONG")
 		case strings.HasPrefix(line, "SUB "):
 			inboxes.add(line)
-		case strings.HasPrefix(line, bus.OrderHeader):
+		case strings.HasPrefix(line, protocol.OrderHeader):
 			order <- line[strings.Index(line, " ")+len(" 1234567890123456789012 "):]
 		case strings.HasPrefix(line, "HPUB "):
 			answer = func(text string) { inboxes.answer(say, line, text) }
@@ -498,7 +499,7 @@ func TestDroppedMessagesAreReported(t *testing.T) {
 	const messages, size = 200, 1 << 20 // more than maxPendingBytes
 
 	const patience = 10 * time.Minute // the race detector watches each of those bytes
-	subject := bus.RoomSubject("ops", newIdentity(t).Key(), "x")
+	subject := protocol.RoomSubject("ops", newIdentity(t).Key(), "x")
 	body := string(bytes.Repeat([]byte("x"), size))
 	// The server sends one message with each PONG. If it sent all messages at once, a PONG behind them could be so
 	// late that the client reconnects.

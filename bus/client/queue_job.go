@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // maxTermReason is how many bytes of the reason passed to Job.Term are kept in the job's dead letter.
@@ -78,13 +79,13 @@ func (q *Queue) newJob(m *nats.Msg, notBefore time.Time) *Job {
 // sender, topic and sequence number, which it takes from the headers. Otherwise it returns m unchanged.
 func unwrapRetry(m Message, queue string) (job Message, isRetry bool) {
 	// Anybody can set these headers, so they count only in a message from the nodes themselves.
-	if m.Sender != bus.SystemKey() || !TopicMatches(bus.RetryTopics(queue), m.Topic) {
+	if m.Sender != bus.SystemKey() || !TopicMatches(protocol.RetryTopics(queue), m.Topic) {
 		return m, false
 	}
 
-	sender, senderErr := bus.ParseUserKey(m.Header.Get(bus.DeadLetterSenderHeader))
-	topic, topicErr := bus.ParseTopic(m.Header.Get(bus.DeadLetterTopicHeader))
-	seq, seqErr := strconv.ParseUint(m.Header.Get(bus.DeadLetterSeqHeader), 10, 64)
+	sender, senderErr := bus.ParseUserKey(m.Header.Get(protocol.DeadLetterSenderHeader))
+	topic, topicErr := bus.ParseTopic(m.Header.Get(protocol.DeadLetterTopicHeader))
+	seq, seqErr := strconv.ParseUint(m.Header.Get(protocol.DeadLetterSeqHeader), 10, 64)
 	if errors.Join(senderErr, topicErr, seqErr) != nil {
 		return m, false
 	}
@@ -93,7 +94,7 @@ func unwrapRetry(m Message, queue string) (job Message, isRetry bool) {
 	m.Topic = topic
 	m.Seq = seq
 	m.Header = maps.Clone(m.Header)
-	for _, name := range []string{bus.DeadLetterSenderHeader, bus.DeadLetterTopicHeader, bus.DeadLetterSeqHeader} {
+	for _, name := range []string{protocol.DeadLetterSenderHeader, protocol.DeadLetterTopicHeader, protocol.DeadLetterSeqHeader} {
 		delete(m.Header, name)
 	}
 	return m, true

@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/pace"
+	"unibus.internal/bus/wire/protocol"
 )
 
 const (
@@ -206,7 +207,7 @@ func (q *Queue) pull(ctx context.Context, statusChanged <-chan struct{}, jobsWan
 
 	// Send the request, and handle replies until it ends.
 	request := fmt.Appendf(nil, `{"batch":%d,"expires":%d}`, jobsWanted, expiry)
-	keepWaiting := nc.PublishRequest(bus.JetStreamPrefix(q.room.conn.key)+".CONSUMER.MSG.NEXT."+q.subject(),
+	keepWaiting := nc.PublishRequest(protocol.JetStreamPrefix(q.room.conn.key)+".CONSUMER.MSG.NEXT."+q.subject(),
 		sub.Subject, request) == nil
 	lostTimer := time.After(expiry + pullGrace) // fires if neither the jobs nor a status arrive
 	for keepWaiting {

@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // A server that is starting may report an existing queue as missing. That ends a worker only if the cluster's list of names agrees.
@@ -47,7 +48,7 @@ func TestUnwrapRetry(t *testing.T) {
 	ann := bus.UserKey(ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)).Public().(ed25519.PublicKey))
 	bob := bus.UserKey{2}
 	header := nats.Header{
-		bus.DeadLetterSeqHeader: {"3"}, bus.DeadLetterTopicHeader: {"mail"}, bus.DeadLetterSenderHeader: {ann.NKey()}, "Unibus-Tenant": {"7"},
+		protocol.DeadLetterSeqHeader: {"3"}, protocol.DeadLetterTopicHeader: {"mail"}, protocol.DeadLetterSenderHeader: {ann.NKey()}, "Unibus-Tenant": {"7"},
 	}
 	job, isRetry := unwrapRetry(Message{Sender: bus.SystemKey(), Topic: "unibus.retry.jobs.3", Seq: 9, Header: header}, "jobs")
 	if !isRetry || job.Sender != ann || job.Topic != "mail" || job.Seq != 3 || len(job.Header) != 1 {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // restorableRoom is a durable room d with a feed. A test can restore an older state of it.
@@ -100,7 +101,7 @@ func (rr *restorableRoom) open() (*Room, chan error) {
 		}
 		if words := strings.Fields(line); strings.HasPrefix(line, "SUB feed.d.") {
 			rr.feed = func(seq uint64, at time.Time, text string) {
-				header := fmt.Sprintf("NATS/1.0\r\n%s: %d\r\n%s: %s\r\n\r\n", bus.SequenceHeader, seq, bus.TimeHeader,
+				header := fmt.Sprintf("NATS/1.0\r\n%s: %d\r\n%s: %s\r\n\r\n", protocol.SequenceHeader, seq, protocol.TimeHeader,
 					at.Format(time.RFC3339Nano))
 				say(fmt.Sprintf("HMSG feed.d.%s.x %s %d %d\r\n%s%s", rr.sender.NKey(), words[len(words)-1], len(header),
 					len(header)+len(text), header, text))

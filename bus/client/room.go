@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nuid"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 const (
@@ -158,7 +159,7 @@ func (c *Conn) openRoom(ctx context.Context, id bus.RoomID) (*Room, error) {
 func (c *Conn) newRoom(id bus.RoomID, durable, encrypted bool) *Room {
 	return &Room{
 		conn: c, id: id, durable: durable, encrypted: encrypted, session: nuid.Next(), window: make(chan struct{}, maxInFlight),
-		exclusiveLock: make(chan struct{}, 1), subjectPrefix: bus.RoomSubject(id, c.key, ""),
+		exclusiveLock: make(chan struct{}, 1), subjectPrefix: protocol.RoomSubject(id, c.key, ""),
 		unacked: map[uint64]struct{}{}, oldestUnacked: 1, releasedBelow: 1,
 		requests: replyWaiters[Message]{waiting: map[string]chan Message{}},
 	}

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus/internal/idp"
 	"unibus.internal/bus/internal/pace"
 	"unibus.internal/bus/internal/safefile"
+	"unibus.internal/bus/wire/userfile"
 )
 
 // This file refreshes the access of a single sign-on user in the background: the OIDC provider
@@ -81,7 +82,7 @@ func (s *SSOSession) Save(file string) error {
 
 // ReadSignIn reads an SSOSession from file. The error wraps os.ErrNotExist if nobody has signed in with this profile.
 func ReadSignIn(file string) (s SSOSession, err error) {
-	data, err := bus.ReadText(file)
+	data, err := userfile.ReadText(file)
 	if err == nil {
 		err = json.Unmarshal(data, &s)
 	}

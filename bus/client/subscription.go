@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/ordering"
+	"unibus.internal/bus/wire/protocol"
 )
 
 const (
@@ -90,7 +91,7 @@ func (c *Conn) Subscribe(room bus.RoomID, handler func(Message)) (*Subscription,
 	if err != nil {
 		return nil, err
 	}
-	return c.subscribe(&Subscription{conn: c, subject: bus.RoomSubscribe(room), room: room, handler: handler})
+	return c.subscribe(&Subscription{conn: c, subject: protocol.RoomSubscribe(room), room: room, handler: handler})
 }
 
 // subscribe subscribes s on the current NATS connection, and registers it so that it moves to later connections.
@@ -420,7 +421,7 @@ func (s *Subscription) enqueue(m *nats.Msg, generation int) {
 
 	s.pending.push(pendingMessage{Message{
 		Room: s.room, Sender: sender,
-		Topic: bus.ReceivedTopic(topic), Data: m.Data, Header: m.Header, replySubject: replySubject, expiry: expiry,
+		Topic: protocol.ReceivedTopic(topic), Data: m.Data, Header: m.Header, replySubject: replySubject, expiry: expiry,
 	}, size})
 	s.pendingBytes += size
 	if s.workerDone == nil {

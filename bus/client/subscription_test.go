@@ -14,6 +14,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/ordering"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // TestHandoverDeduplicates delivers messages of two connections to a subscription, as servers do that
@@ -28,7 +29,7 @@ func testHandoverDeduplicates(t *testing.T) {
 		heard = append(heard, string(m.Data))
 	}}
 	says := func(who bus.UserKey, id, text string) *nats.Msg {
-		m := nats.NewMsg(bus.RoomSubject("ops", who, "chat"))
+		m := nats.NewMsg(protocol.RoomSubject("ops", who, "chat"))
 		m.Data = []byte(text)
 		if id != "" {
 			m.Header.Set(messageIDHeader, id)
@@ -74,7 +75,7 @@ func dialGreetingServer(t *testing.T, texts func(connection int64) []string) *Co
 		case strings.HasPrefix(line, "SUB room."):
 			room := bus.RoomID(strings.Split(words[1], ".")[1])
 			for _, text := range texts(connects.Load()) {
-				say(fmt.Sprintf("MSG %s %s %d\r\n%s", bus.RoomSubject(room, sender, "x"), words[len(words)-1], len(text), text))
+				say(fmt.Sprintf("MSG %s %s %d\r\n%s", protocol.RoomSubject(room, sender, "x"), words[len(words)-1], len(text), text))
 			}
 		}
 		return true

@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // This file adapts a Conn to memberships that are restricted to some topics. The servers enforce the restrictions. The
@@ -152,12 +153,12 @@ func (s *Subscription) subscribeFilters(nc *nats.Conn, handler nats.MsgHandler) 
 
 	// Choose how a topic filter becomes a subject. That depends on whether s receives requests, a durable room's stored
 	// messages (its feed), or plain room messages.
-	subjectOf := bus.RoomTopicSubscribe
+	subjectOf := protocol.RoomTopicSubscribe
 	switch {
 	case s.isResponder:
-		subjectOf = bus.RequestTopicSubscribe
-	case s.subject == bus.FeedSubscribe(s.room):
-		subjectOf = bus.FeedTopicSubscribe
+		subjectOf = protocol.RequestTopicSubscribe
+	case s.subject == protocol.FeedSubscribe(s.room):
+		subjectOf = protocol.FeedTopicSubscribe
 	}
 
 	var subjects []string

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/safefile"
 	"unibus.internal/bus/seal"
+	"unibus.internal/bus/wire/userfile"
 )
 
 // Trust records the user keys and encrypted rooms that a client has seen, so that the client can detect if the servers
@@ -232,7 +233,7 @@ func (ft *fileTrust) read() ([]byte, error) {
 			ft.path).WithHint("chmod 600 %s", ft.path)
 	}
 
-	b, err := bus.ReadText(ft.path)
+	b, err := userfile.ReadText(ft.path)
 	if err != nil {
 		return nil, bus.E(bus.Internal, "cannot read the trust store: %w", err)
 	}

@@ -332,7 +332,7 @@ func (s *signedValues) check() (reason string) {
 }
 
 // Bind prefixes nonce with a server process ID, so that only that API process accepts the signed request. processID is
-// the ID that the process sends in bus.ProcessIDHeader. It has the same form as a nonce from NewNonce.
+// the ID that the process sends in protocol.ProcessIDHeader. It has the same form as a nonce from NewNonce.
 func Bind(processID, nonce string) string { return processID + processIDSeparator + nonce }
 
 // IsProcessID reports whether s has the form of a process ID.

@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/internal/control/record"
 )
 
 func writeTestFile(t *testing.T, name, text string) string {
@@ -96,7 +97,7 @@ func TestApplyKeepsPipedOutputOfOlderFiles(t *testing.T) {
 // A run whose change somebody undoes at once does not exit with 0, and does not repeat the change.
 func TestApplyComparesOnceMore(t *testing.T) {
 	file := writeTestFile(t, "access.yaml", "version: 2\nusers: {bob: {budget: 2}}\n")
-	key := bus.RandomPublicKey()
+	key := record.RandomPublicKey()
 	for budget, want := range map[int]int{2: clierr.ExitDone, 3: clierr.ExitFailed} {
 		var changes atomic.Int32
 		run := newApplyRunner(t, func(w http.ResponseWriter, r *http.Request) {

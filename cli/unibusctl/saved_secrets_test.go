@@ -9,14 +9,14 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/internal/control/record"
 )
 
 // A webhook's secrets are in the files that --out names, and not in the output.
 func TestSavedHookSecretIsNotPrinted(t *testing.T) {
 	const secret = "ubh_2"
-	signingSecret := bus.HookSigningKey(secret)
+	signingSecret := record.HookSigningKey(secret)
 	for _, isSigned := range []string{"false", "true"} {
 		run := newStaticAPIRunner(t, http.StatusOK, "application/json",
 			`{"hook":{"room":"alerts","name":"disk","signed":`+isSigned+`},"secret":"`+secret+`","change":{"verified":true}}`)

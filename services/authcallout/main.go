@@ -26,7 +26,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nkeys"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/health/pacing"
 	"unibus.internal/internal/natsd/sys"
@@ -52,7 +53,7 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	context.AfterFunc(ctx, stop)  // a second signal kills the process immediately
 	signal.Ignore(syscall.SIGHUP) // there is nothing to reload, and a reload of all units must not kill this process
-	bus.LimitMaxProcs(os.Getenv)
+	protocol.LimitMaxProcs(os.Getenv)
 	os.Exit(run(ctx, os.Args[1:], os.Getenv, os.Environ(), os.Stderr))
 }
 
@@ -291,7 +292,7 @@ func loadProcess(cfg config, log *slog.Logger) (*process, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := bus.LoadRootCAs(cfg.caFile); err != nil {
+	if _, err := userfile.LoadRootCAs(cfg.caFile); err != nil {
 		return nil, err
 	}
 
@@ -314,7 +315,7 @@ func loadProcess(cfg config, log *slog.Logger) (*process, error) {
 
 // readPublicKey returns the public key of the user seed in a file.
 func readPublicKey(file string) (string, error) {
-	kp, err := bus.ReadSeed(file)
+	kp, err := userfile.ReadSeed(file)
 	if err != nil {
 		return "", err
 	}
@@ -333,14 +334,14 @@ func logStartupError(log *slog.Logger, code int, err error) int {
 func loadKeys(cfg config) ([]callout.Keys, error) {
 	var keys []callout.Keys
 	for _, suffix := range []string{"", "-next"} {
-		issuerSeed, err := bus.ReadSecret(filepath.Join(cfg.credsDir, "issuer"+suffix+".nk"))
+		issuerSeed, err := userfile.ReadSecret(filepath.Join(cfg.credsDir, "issuer"+suffix+".nk"))
 		if suffix != "" && errors.Is(err, fs.ErrNotExist) {
 			break
 		}
 		if err != nil {
 			return nil, err
 		}
-		curveSeed, err := bus.ReadSecret(filepath.Join(cfg.credsDir, "xkey"+suffix+".nk"))
+		curveSeed, err := userfile.ReadSecret(filepath.Join(cfg.credsDir, "xkey"+suffix+".nk"))
 		if err != nil {
 			return nil, err
 		}

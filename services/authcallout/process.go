@@ -26,6 +26,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/natsinfo"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/internal/account/connreport"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/audit"
@@ -33,6 +35,7 @@ import (
 	"unibus.internal/internal/health/probe"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 	"unibus.internal/services/authcallout/internal/callout"
 	"unibus.internal/services/authcallout/internal/connlimit"
 	"unibus.internal/services/authcallout/internal/handover"
@@ -87,7 +90,7 @@ func newProcess(cfg config, log *slog.Logger, keys []callout.Keys) *process {
 }
 
 // rootCAs returns the CAs that the test connections trust. They are the same as for sys.Connect.
-func (p *process) rootCAs() (*x509.CertPool, error) { return bus.LoadRootCAs(p.cfg.caFile) }
+func (p *process) rootCAs() (*x509.CertPool, error) { return userfile.LoadRootCAs(p.cfg.caFile) }
 
 // setStatus sets the status text of `systemctl status` and /readyz.
 func (p *process) setStatus(status string) {
@@ -203,7 +206,7 @@ func (p *process) createView() (err error) {
 		return err
 	}
 
-	_, err = p.ctrlConn.Subscribe(bus.NodeSubject(p.cfg.node), p.handleNodeReport)
+	_, err = p.ctrlConn.Subscribe(protocol.NodeSubject(p.cfg.node), p.handleNodeReport)
 	return err
 }
 
@@ -370,7 +373,7 @@ func (p *process) handleEvents(ctx context.Context, verified <-chan error) int {
 			}
 			p.isVerified.Store(true)
 			p.log.Info("verified: the local server asks this service about unknown clients, and refuses them")
-		case <-bus.NextTick(time.Now(), statusInterval):
+		case <-tick.NextTick(time.Now(), statusInterval):
 			p.reportStatus(ctx)
 		}
 	}
@@ -379,7 +382,7 @@ func (p *process) handleEvents(ctx context.Context, verified <-chan error) int {
 // handleNodeReport handles a health report from this node's membership service. If the node is out of service, this
 // instance releases its lease and handles no more logins, and the other nodes' instances respond for the node's server.
 func (p *process) handleNodeReport(msg *nats.Msg) {
-	var report bus.NodeReport
+	var report protocol.NodeReport
 	if json.Unmarshal(msg.Data, &report) != nil || report.V != 1 {
 		return
 	}
@@ -539,7 +542,7 @@ func (p *process) probe(publicKey string, keyPair nkeys.KeyPair) (admitted, reje
 // probeName returns the client name for this instance's test connections. It carries a signature by which every auth
 // service tells them from ordinary rejected clients. If the key can't be read, the name is unsigned.
 func (p *process) probeName() string {
-	key, err := bus.ReadSeed(filepath.Join(p.cfg.credsDir, busSeedFile))
+	key, err := userfile.ReadSeed(filepath.Join(p.cfg.credsDir, busSeedFile))
 	if err != nil {
 		return callout.ProbeName
 	}

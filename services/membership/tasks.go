@@ -15,6 +15,7 @@ import (
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 	"unibus.internal/services/membership/internal/node/health"
 	"unibus.internal/services/membership/internal/rooms/recorder"
 )
@@ -56,7 +57,7 @@ func runEvery(ctx context.Context, interval time.Duration, do func()) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-bus.NextTick(time.Now(), interval):
+		case <-tick.NextTick(time.Now(), interval):
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -134,7 +135,7 @@ func TestAccessMatrix(t *testing.T) {
 			try("queue-subscribes to", s, "q", r.mayJoinQueue(s))
 			if !strings.ContainsAny(s, "*>") && !strings.HasSuffix(s, ".") {
 				cell(r, "publishes to", s, r.mayPublish(s), c.Pub(s, "", "x"))
-				cell(r, "requests", s, r.mayPublish(s), c.Pub(s, bus.InboxPrefix(r.Key())+".r", "x"))
+				cell(r, "requests", s, r.mayPublish(s), c.Pub(s, protocol.InboxPrefix(r.Key())+".r", "x"))
 			}
 		}
 	}

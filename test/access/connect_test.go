@@ -18,6 +18,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -182,8 +183,8 @@ func (w *loginWorld) inactiveUserLogins(t *testing.T) []badLogin {
 	}
 	suspended, expired := team.NewPerson(t, "trent"), team.NewPerson(t, "victor")
 	// Without the expiry, this user could connect and wait.
-	w.put(t, suspended.Key(), adminRecord(t, suspended.Key(), func(u *bus.User) { u.Status, u.ExpiresAt = bus.Suspended, &anHourAgo }))
-	w.put(t, expired.Key(), adminRecord(t, expired.Key(), func(u *bus.User) { u.ExpiresAt = &anHourAgo }))
+	w.put(t, suspended.Key(), adminRecord(t, suspended.Key(), func(u *record.User) { u.Status, u.ExpiresAt = bus.Suspended, &anHourAgo }))
+	w.put(t, expired.Key(), adminRecord(t, expired.Key(), func(u *record.User) { u.ExpiresAt = &anHourAgo }))
 	all := []badLogin{
 		proof("unknown", "unknown", team.NewPerson(t, "stranger")),
 		proof("revoked", "revoked", revoked),
@@ -192,11 +193,11 @@ func (w *loginWorld) inactiveUserLogins(t *testing.T) []badLogin {
 	}
 	for name, value := range map[string]func(*team.Person) []byte{
 		"record of noise":           func(*team.Person) []byte { return []byte("{") },
-		"record of a later version": func(p *team.Person) []byte { return adminRecord(t, p.Key(), func(u *bus.User) { u.V = 2 }) },
+		"record of a later version": func(p *team.Person) []byte { return adminRecord(t, p.Key(), func(u *record.User) { u.V = 2 }) },
 		"record of an unknown state": func(p *team.Person) []byte {
-			return adminRecord(t, p.Key(), func(u *bus.User) { u.Status = "friendly" })
+			return adminRecord(t, p.Key(), func(u *record.User) { u.Status = "friendly" })
 		},
-		"record of another key": func(p *team.Person) []byte { return adminRecord(t, w.alice.Key(), func(*bus.User) {}) },
+		"record of another key": func(p *team.Person) []byte { return adminRecord(t, w.alice.Key(), func(*record.User) {}) },
 	} {
 		p := team.NewPerson(t, "eve")
 		w.put(t, p.Key(), value(p))
@@ -225,7 +226,7 @@ func (w *loginWorld) lowOrderKeyLogins(t *testing.T) (all []badLogin) {
 		}
 		all = append(all, attempt)
 		if k == identity {
-			w.put(t, k, adminRecord(t, k, func(*bus.User) {}))
+			w.put(t, k, adminRecord(t, k, func(*record.User) {}))
 			all[len(all)-1].name += ", with a record"
 		}
 	}
@@ -233,9 +234,9 @@ func (w *loginWorld) lowOrderKeyLogins(t *testing.T) (all []badLogin) {
 }
 
 // adminRecord returns a valid record of an admin after one change.
-func adminRecord(t *testing.T, k bus.UserKey, change func(*bus.User)) []byte {
+func adminRecord(t *testing.T, k bus.UserKey, change func(*record.User)) []byte {
 	t.Helper()
-	u := bus.User{V: bus.UserVersion, Key: k, Handle: "planted", Role: bus.Admin, Status: bus.Active, CreatedAt: time.Now()}
+	u := record.User{V: record.UserVersion, Key: k, Handle: "planted", Role: bus.Admin, Status: bus.Active, CreatedAt: time.Now()}
 	change(&u)
 	b, err := json.Marshal(u)
 	if err != nil {

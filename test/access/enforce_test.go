@@ -16,6 +16,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/test/cluster"
@@ -278,7 +279,7 @@ func (e *enforceWorld) testSuspendClosesConnections(t *testing.T) {
 	}
 	waiting = e.ConnectRawToAllNodes(p)
 	for _, c := range waiting {
-		if err := c.Sub(bus.NoticeSubscribe(p.Key()), "", "1"); err != nil {
+		if err := c.Sub(protocol.NoticeSubscribe(p.Key()), "", "1"); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -286,7 +287,7 @@ func (e *enforceWorld) testSuspendClosesConnections(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i, c := range waiting {
-		if _, err := c.Await(func(m wire.Message) bool { return m.Subject == bus.NoticeSubject(p.Key(), bus.NoticeRevoked) }); err != nil {
+		if _, err := c.Await(func(m wire.Message) bool { return m.Subject == protocol.NoticeSubject(p.Key(), protocol.NoticeRevoked) }); err != nil {
 			t.Errorf("n%d: who waits does not hear of the revoke: %v", i+1, err)
 		}
 	}
@@ -538,7 +539,7 @@ func (e *enforceWorld) waitUntilConnectionsAreKnown(t *testing.T) {
 func (e *enforceWorld) testJoinKeepsConnection(t *testing.T) {
 	p := e.AddUser("added")
 	e.Join("ops", p, bus.Writer)
-	l := e.listen(t, 3, p, "room.ops.>", bus.NoticeSubscribe(p.Key()))
+	l := e.listen(t, 3, p, "room.ops.>", protocol.NoticeSubscribe(p.Key()))
 	before := e.OpenConnections(e.sys, p)
 	e.waitUntilConnectionsAreKnown(t)
 	e.waitForDelivery(t, l, "ops")
@@ -562,13 +563,13 @@ func (e *enforceWorld) testJoinKeepsConnection(t *testing.T) {
 	for next < messages || told == 0 || hinted == 0 {
 		what := fmt.Sprintf("after %d messages, %d notices of the room and %d of new rights", next, told, hinted)
 		m := l.await(t, cluster.Patience, what, func(m *nats.Msg) bool { return !strings.HasSuffix(m.Subject, ".x") })
-		if m.Subject == bus.NoticeSubject(p.Key(), bus.NoticeAdded) {
+		if m.Subject == protocol.NoticeSubject(p.Key(), protocol.NoticeAdded) {
 			if told++; string(m.Data) != `{"v":1,"room":"dev","role":"reader","durable":false}` {
 				t.Errorf("the notice says %s", m.Data)
 			}
 			continue
 		}
-		if m.Subject == bus.NoticeSubject(p.Key(), bus.NoticeReauthenticate) {
+		if m.Subject == protocol.NoticeSubject(p.Key(), protocol.NoticeReauthenticate) {
 			if hinted++; string(m.Data) != `{"v":1,"durable":false}` {
 				t.Errorf("the notice says %s", m.Data)
 			}

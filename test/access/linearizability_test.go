@@ -13,6 +13,7 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -161,7 +162,7 @@ func outcomeOf(a *team.Response, err error) result {
 		return resultApplied
 	case a.Status == http.StatusAccepted: // committed, but a service may still decide on the old state
 		return resultUnknown
-	case a.Status == http.StatusServiceUnavailable && a.Header.Get(bus.EffectHeader) != bus.EffectNone:
+	case a.Status == http.StatusServiceUnavailable && a.Header.Get(protocol.EffectHeader) != protocol.EffectNone:
 		return resultUnknown
 	}
 	return resultRejected

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -76,8 +77,8 @@ func (w *world) restartBeforeChangeIsCounted() {
 
 	key := team.NewPerson(w.T, "newcomer").Key()
 	w.BulkLoad(func(put team.Put) {
-		put(stream.Users, key.Hex(), bus.User{
-			V: bus.UserVersion, Key: key, Handle: "newcomer", Role: bus.Member, Status: bus.Active,
+		put(stream.Users, key.Hex(), record.User{
+			V: record.UserVersion, Key: key, Handle: "newcomer", Role: bus.Member, Status: bus.Active,
 			CreatedAt: time.Now().UTC().Truncate(time.Millisecond),
 		})
 	})

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -36,7 +38,7 @@ func dropConnectionEvents(l *cluster.Layout) error {
 }
 
 // overwriteUser changes a user's record directly, because the Store would close the user's connections itself.
-func (w *world) overwriteUser(p *team.Person, edit func(*bus.User)) {
+func (w *world) overwriteUser(p *team.Person, edit func(*record.User)) {
 	u, _, _ := w.View.State().User(p.Key())
 	edit(&u)
 	value, err := json.Marshal(u)
@@ -58,7 +60,7 @@ func TestSweepsCoverAFailedAuthService(t *testing.T) {
 			ops, ctx := w.Ops(), w.T.Context()
 			go func() {
 				for ; ctx.Err() == nil; cluster.Wait(ctx, time.Second) {
-					_ = ops.Publish(bus.NodeSubject("n3"), []byte(`{"v":1,"node":"n3","away":true}`))
+					_ = ops.Publish(protocol.NodeSubject("n3"), []byte(`{"v":1,"node":"n3","away":true}`))
 				}
 			}()
 			cluster.WaitReady(w.T, cluster.Patience, "n3 to give up its lease", func() error {
@@ -103,8 +105,8 @@ func TestSweepsCoverAFailedAuthService(t *testing.T) {
 
 			fail(w)
 			now := time.Now()
-			w.overwriteUser(revoked, func(u *bus.User) { u.Status, u.RevokedAt = bus.Revoked, &now })
-			w.overwriteUser(expired, func(u *bus.User) { u.ExpiresAt = new(now.Add(2 * time.Second)) })
+			w.overwriteUser(revoked, func(u *record.User) { u.Status, u.RevokedAt = bus.Revoked, &now })
+			w.overwriteUser(expired, func(u *record.User) { u.ExpiresAt = new(now.Add(2 * time.Second)) })
 			cluster.WaitWithin(t, 45*time.Second, "both connections to close", func() error {
 				if closed := team.ClosedIndexes(lost); len(closed) < 2 {
 					return fmt.Errorf("only %v are closed", closed)

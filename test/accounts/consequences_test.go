@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -203,7 +204,7 @@ func (w consequenceWorld) testOffBoarding() {
 	w.wantText(w.run(w.Admin, "user suspend bob").Stderr, "credential create nightly --replace")
 	w.wantText(w.run(w.Admin, "user resume bob").Stderr, "!nightly")
 	w.wantText(string(w.API(1, bob).Want(w.t, 200, "GET", "/v1/users/bob/credentials", nil).Body), "!nightly")
-	w.wantText(w.run(bob, "user rotate bob --sign-pub %s --yes --json", bus.RandomPublicKey().NKey()).Stdout, "!nightly")
+	w.wantText(w.run(bob, "user rotate bob --sign-pub %s --yes --json", record.RandomPublicKey().NKey()).Stdout, "!nightly")
 }
 
 func (w consequenceWorld) testEndedTokens() {
@@ -213,7 +214,7 @@ func (w consequenceWorld) testEndedTokens() {
 		{"user revoke %s", "user.revoke", ""},
 		{"account revoke shop %s", "account.revoke", "account shop; "},
 		{"credential create %s --replace", "", ""},
-		{"user rotate %s --sign-pub " + bus.RandomPublicKey().NKey(), "", ""},
+		{"user rotate %s --sign-pub " + record.RandomPublicKey().NKey(), "", ""},
 	} {
 		name := fmt.Sprintf("program%d", n)
 		line := fmt.Sprintf(c.line, name)

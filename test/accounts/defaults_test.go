@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )
@@ -84,7 +85,7 @@ func (w shopWorld) testRoomSubscriptions() {
 	c := w.ConnectRaw(1, p)
 	w.ReloadServer(1)
 	const limit = 512 // of a user without rooms
-	inbox := strings.TrimSuffix(bus.InboxSubscribe(p.Key()), ">")
+	inbox := strings.TrimSuffix(protocol.InboxSubscribe(p.Key()), ">")
 	for n := range limit {
 		noError(w.t, c.Sub(fmt.Sprint(inbox, n), "", fmt.Sprint(n)))
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -63,20 +64,20 @@ func (w loginWorld) checkTokenEnds() {
 func (w loginWorld) checkExpiringMachines() {
 	const day = 24 * time.Hour
 	now := time.Now().UTC().Truncate(time.Millisecond)
-	old := func(name string, isMachine bool, expiry *time.Time) bus.User {
-		return bus.User{
-			V: bus.UserVersion, Key: team.NewPerson(w.t, name).Key(), Handle: bus.Handle(name), Role: bus.Member, Status: bus.Active,
+	old := func(name string, isMachine bool, expiry *time.Time) record.User {
+		return record.User{
+			V: record.UserVersion, Key: team.NewPerson(w.t, name).Key(), Handle: bus.Handle(name), Role: bus.Member, Status: bus.Active,
 			Machine: isMachine, CreatedAt: now.Add(-360 * day), ExpiresAt: expiry,
 		}
 	}
 	soon := new(now.Add(3 * day))
-	grant := bus.AccountGrant{
+	grant := record.AccountGrant{
 		GrantedAt: now.Add(-87 * day), GrantedBy: "direct", ExpiresAt: soon,
 		Account: "billing",
 		Mode:    bus.AccountFull,
 	}
-	users := []bus.User{
-		old("ci", true, soon), old("intern", false, soon), old("invoices", true, nil).WithAccountGrants([]bus.AccountGrant{grant}),
+	users := []record.User{
+		old("ci", true, soon), old("intern", false, soon), old("invoices", true, nil).WithAccountGrants([]record.AccountGrant{grant}),
 	}
 	w.BulkLoad(func(put team.Put) {
 		for _, u := range users {

@@ -16,6 +16,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -324,8 +326,8 @@ func TestProgramsOutlastARestore(t *testing.T) {
 	s.BulkLoad(func(put team.Put) {
 		for n := range 3000 { // so that the restore needs a while
 			p := team.NewPerson(t, fmt.Sprint("user-", n))
-			put(stream.Users, p.Key().Hex(), bus.User{
-				V: bus.UserVersion, Key: p.Key(), Handle: bus.Handle(p.Name), Role: bus.Member, Status: bus.Active, CreatedAt: time.Now().UTC(),
+			put(stream.Users, p.Key().Hex(), record.User{
+				V: record.UserVersion, Key: p.Key(), Handle: bus.Handle(p.Name), Role: bus.Member, Status: bus.Active, CreatedAt: time.Now().UTC(),
 			})
 			if n < 60 {
 				credentials = append(credentials, keyOf(p, nil))
@@ -355,13 +357,13 @@ func TestProgramsOutlastARestore(t *testing.T) {
 func (w loginWorld) withholdLease() {
 	w.t.Helper()
 	w.Kill(1, cluster.Membership) // it would report a healthy node
-	away, err := json.Marshal(bus.NodeReport{V: 1, Away: true})
+	away, err := json.Marshal(protocol.NodeReport{V: 1, Away: true})
 	noError(w.t, err)
 	ops := w.Ops()
 	var reporter sync.WaitGroup
 	reporter.Go(func() {
 		for ctx := w.t.Context(); ctx.Err() == nil; cluster.Wait(ctx, 500*time.Millisecond) {
-			_ = ops.Publish(bus.NodeSubject(w.Node(1)), away)
+			_ = ops.Publish(protocol.NodeSubject(w.Node(1)), away)
 		}
 	})
 	w.t.Cleanup(reporter.Wait)

@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -96,12 +97,12 @@ func (w loginWorld) testCredentialChoosesAccount() {
 	}
 	for _, url := range []string{
 		strings.Replace(w.NATSURL(1), "://", "://"+secret+"@", 1),
-		strings.Replace(w.APIURL(2), "https://", "wss://"+secret+"@", 1) + bus.WebSocketPath,
-		strings.Replace(w.APIURL(3), "https://", "wss://web:"+secret+"@", 1) + bus.WebSocketPath,
+		strings.Replace(w.APIURL(2), "https://", "wss://"+secret+"@", 1) + protocol.WebSocketPath,
+		strings.Replace(w.APIURL(3), "https://", "wss://web:"+secret+"@", 1) + protocol.WebSocketPath,
 	} {
 		w.wantKeyValueStore(url)
 	}
-	w.wantKeyValueStore(strings.Replace(w.APIURL(1), "https://", "wss://", 1)+bus.WebSocketPath,
+	w.wantKeyValueStore(strings.Replace(w.APIURL(1), "https://", "wss://", 1)+protocol.WebSocketPath,
 		nats.Nkey(p.Key().NKey(), p.Sign), nats.Token("APP_shop"))
 }
 
@@ -290,9 +291,9 @@ func (w loginWorld) testTokenForRooms() {
 	secret, id := w.token(p, "--rooms")
 	w.wantAccount("BUS", "a token for the rooms", tokenOf(secret))
 	c := w.login(1, tokenOf(secret))
-	noError(w.t, c.Sub(bus.RoomSubscribe("plain"), "", "1"))
+	noError(w.t, c.Sub(protocol.RoomSubscribe("plain"), "", "1"))
 	noError(w.t, c.Pub("room.plain."+p.Key().NKey()+".event", "", "x"))
-	if err := c.Sub(bus.RoomSubscribe("vault"), "", "2"); !errors.Is(err, wire.ErrDenied) {
+	if err := c.Sub(protocol.RoomSubscribe("vault"), "", "2"); !errors.Is(err, wire.ErrDenied) {
 		w.t.Errorf("a token subscribes to an encrypted room: %v", err)
 	}
 	for _, path := range []string{"/v1/me", "/v1/tokens", "/read"} {

@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -165,12 +166,12 @@ func (s shortSite) prepareRooms(node, round, count int) (rooms []changedRoom) {
 		nc, err = s.Dial(node, append(s.Admin.Options(s.CA()), reconnectingOptions()...)...)
 		return err
 	})
-	js, err := jetstream.NewWithAPIPrefix(nc, bus.JetStreamPrefix(s.Admin.Key()))
+	js, err := jetstream.NewWithAPIPrefix(nc, protocol.JetStreamPrefix(s.Admin.Key()))
 	noError(s.t, err)
 	for i, room := range rooms {
-		rooms[i].consumption = newConsumption(js, bus.RoomStream(room.id), "c")
+		rooms[i].consumption = newConsumption(js, protocol.RoomStream(room.id), "c")
 		retryBriefly(s.t, "a consumer of "+string(room.id), func(ctx context.Context) error {
-			_, err := js.CreateOrUpdateConsumer(ctx, bus.RoomStream(room.id), jetstream.ConsumerConfig{Durable: "c", AckWait: 5 * time.Second})
+			_, err := js.CreateOrUpdateConsumer(ctx, protocol.RoomStream(room.id), jetstream.ConsumerConfig{Durable: "c", AckWait: 5 * time.Second})
 			return err
 		})
 	}

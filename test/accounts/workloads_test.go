@@ -18,7 +18,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/team"
@@ -168,10 +169,10 @@ func (w ciWorld) testOnlyTheAccount() {
 	w.wantAccount("APP_shop", "a platform's token", tokenOf(j.token()))
 	w.wantRefused("a token for another account", only(map[string]any{"user": "APP_billing", "pass": j.token()}))
 	largest := ""
-	for n := 1500; len(j.token(external.Claims{"x": strings.Repeat("x", n)})) <= bus.MaxWorkloadTokenSize; n += 10 {
+	for n := 1500; len(j.token(external.Claims{"x": strings.Repeat("x", n)})) <= record.MaxWorkloadTokenSize; n += 10 {
 		largest = j.token(external.Claims{"x": strings.Repeat("x", n)})
 	}
-	for _, address := range []string{w.NATSURL(1), strings.Replace(w.APIURL(1), "https", "wss", 1) + bus.WebSocketPath} {
+	for _, address := range []string{w.NATSURL(1), strings.Replace(w.APIURL(1), "https", "wss", 1) + protocol.WebSocketPath} {
 		nc, err := nats.Connect(address, nats.RootCAs(w.CA()), nats.UserInfo("x", largest), nats.Timeout(patience))
 		if err != nil {
 			w.t.Errorf("a token of %d bytes at %s: %v", len(largest), address, err)

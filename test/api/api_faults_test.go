@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/openapi"
@@ -260,7 +261,7 @@ func (w *world) checkShutdownDuringChange(t *testing.T) {
 		{Method: "POST", Path: "/v1/invites", Body: []byte(`{"role":"admin"}`)},
 	} {
 		r, err := root.Send(t.Context(), q)
-		if err != nil || r.Status != http.StatusServiceUnavailable || r.Header.Get(bus.EffectHeader) != bus.EffectNone {
+		if err != nil || r.Status != http.StatusServiceUnavailable || r.Header.Get(protocol.EffectHeader) != protocol.EffectNone {
 			t.Errorf("%s %s without an audit: %v %v", q.Method, q.Path, r, err)
 		}
 	}

@@ -17,6 +17,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/openapi"
@@ -464,7 +466,7 @@ func (a *apiWorld) testHookLifecycle(t *testing.T) {
 	var out struct{ Hooks []bus.HookInfo }
 	listed.Decode(t, &out)
 	if len(out.Hooks) != 1 || len(out.Hooks[0].Secrets) != 2 || out.Hooks[0].ExpiresAt == nil ||
-		bytes.Contains(listed.Body, []byte(bus.HookPrefix)) {
+		bytes.Contains(listed.Body, []byte(record.HookPrefix)) {
 		t.Errorf("listed: %s", listed)
 	}
 	owner.MustChange(t, "DELETE", "/v1/rooms/hooked/hooks/cron/old-secrets", nil)
@@ -509,7 +511,7 @@ func (a *apiWorld) testForwarderCursorIsPrivate(t *testing.T) {
 		list.Forwards[0].Next != 2 || list.Forwards[0].Why != "404" {
 		t.Errorf("listed: %+v", list)
 	}
-	for n := range bus.ForwardsPerUser {
+	for n := range record.ForwardsPerUser {
 		bob.Want(t, http.StatusOK, "PUT", fmt.Sprintf("/v1/rooms/forwarded/forwards/n%d", n), jsonObject{"next": 1, "since": since})
 	}
 	if r := bob.Want(t, http.StatusForbidden, "PUT", "/v1/rooms/forwarded/forwards/more",
@@ -518,7 +520,7 @@ func (a *apiWorld) testForwarderCursorIsPrivate(t *testing.T) {
 	}
 	alice.Want(t, http.StatusOK, "PUT", path, jsonObject{"next": 2, "since": since, "ended": true, "revision": second.Forward.Revision})
 	alice.Want(t, http.StatusOK, "GET", "/v1/forwards?room=forwarded", nil).Decode(t, &list)
-	if len(list.Forwards) != bus.ForwardsPerUser {
+	if len(list.Forwards) != record.ForwardsPerUser {
 		t.Errorf("%d are left", len(list.Forwards))
 	}
 	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "forgets"})
@@ -818,7 +820,7 @@ func (a *apiWorld) testMemberGetsForbiddenOrNotFound(t *testing.T) {
 		t.Helper()
 		strip := func(path, word string) string {
 			r := bob.Want(t, 404, "GET", path, nil)
-			var p bus.Problem
+			var p protocol.Problem
 			r.Decode(t, &p)
 			p.RequestID = ""
 			return strings.ReplaceAll(fmt.Sprint(p), word, "*")
@@ -938,10 +940,10 @@ func (a *apiWorld) checkUniform401(t *testing.T) {
 		if r.Header.Get("Date") == "" {
 			t.Errorf("%s: no Date", q.name)
 		}
-		if name := r.Header.Get(bus.HostStatusHeader); (name == bus.HostUnknown) != (q.name == "other node") { // this header is about the request, not about its sender
+		if name := r.Header.Get(protocol.HostStatusHeader); (name == protocol.HostUnknown) != (q.name == "other node") { // this header is about the request, not about its sender
 			t.Errorf("%s: the name is %q", q.name, name)
 		}
-		for _, own := range []string{"Date", "X-Request-Id", bus.HostStatusHeader} {
+		for _, own := range []string{"Date", "X-Request-Id", protocol.HostStatusHeader} {
 			r.Header.Del(own)
 		}
 		if want == nil {

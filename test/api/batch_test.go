@@ -6,23 +6,23 @@ import (
 	"strings"
 	"testing"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // A testBatchChecksEachRequest answers each of its requests as if it had come alone: with the rights of its
 // sender, and an entry of its own in the audit log. It opens no way around the checks.
 func (a *apiWorld) testBatchChecksEachRequest(t *testing.T) {
 	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "batch"})
-	ask := func(method, path string, body any) bus.BatchRequest {
-		r := bus.BatchRequest{Method: method, Path: path, Body: []byte{}}
+	ask := func(method, path string, body any) protocol.BatchRequest {
+		r := protocol.BatchRequest{Method: method, Path: path, Body: []byte{}}
 		if body != nil {
 			r.Body, _ = json.Marshal(body)
 		}
 		return r
 	}
-	inner := jsonObject{"requests": []bus.BatchRequest{ask("GET", "/v1/me", nil)}}
+	inner := jsonObject{"requests": []protocol.BatchRequest{ask("GET", "/v1/me", nil)}}
 	asked := []struct {
-		bus.BatchRequest
+		protocol.BatchRequest
 		status int
 		says   string
 	}{
@@ -38,11 +38,11 @@ func (a *apiWorld) testBatchChecksEachRequest(t *testing.T) {
 		{ask("BREW", "/v1/me", nil), 400, "this is no request"},
 		{ask("GET", "/healthz", nil), 404, "no such route for a batch"},
 	}
-	var sent []bus.BatchRequest
+	var sent []protocol.BatchRequest
 	for _, r := range asked {
 		sent = append(sent, r.BatchRequest)
 	}
-	var got bus.BatchResponses
+	var got protocol.BatchResponses
 	a.AdminClient.Want(t, http.StatusOK, "POST", "/v1/batch", jsonObject{"requests": sent}).Decode(t, &got)
 	if len(got.Answers) != len(asked) {
 		t.Fatalf("%d answers to %d requests", len(got.Answers), len(asked))

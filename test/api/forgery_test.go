@@ -24,6 +24,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
@@ -195,7 +196,7 @@ func (th *threatWorld) testReplayTakesEffectOnce(t *testing.T) {
 // A request that is signed for one process takes effect once too, and only there.
 func (th *threatWorld) testProcessBoundReplayTakesEffectOnce(t *testing.T) {
 	c := th.API(1, th.alice)
-	run := c.Want(t, http.StatusOK, "GET", "/v1/me", nil).Header.Get(bus.ProcessIDHeader)
+	run := c.Want(t, http.StatusOK, "GET", "/v1/me", nil).Header.Get(protocol.ProcessIDHeader)
 	for n, first := range []int{1, 2, 3, 1} {
 		nonce, err := sig.NewNonce(crand.Reader)
 		if err != nil {

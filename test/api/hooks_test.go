@@ -26,6 +26,8 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
@@ -140,22 +142,22 @@ func (h *hookWorld) checkExpiryWarning(t *testing.T) {
 	now := time.Now().UTC().Truncate(time.Millisecond)
 	end := now.Add(time.Hour)
 	old := func(name bus.HookName, secret string) {
-		k := bus.RandomPublicKey()
-		h.write(t, bus.User{
-			V: bus.UserVersion, Key: k, Handle: bus.HookHandle(k), Role: bus.Member, Status: bus.Active, CreatedAt: now,
+		k := record.RandomPublicKey()
+		h.write(t, record.User{
+			V: record.UserVersion, Key: k, Handle: record.HookHandle(k), Role: bus.Member, Status: bus.Active, CreatedAt: now,
 			CreatedBy: "direct", ExpiresAt: &end,
-			Hook: &bus.Hook{
+			Hook: &record.Hook{
 				Room: "quiet", Name: name, Topic: string(name),
-				Secrets: []bus.HookSecret{{
-					SHA256: bus.HashHookSecret(secret), MadeAt: now.Add(-24 * time.Hour),
+				Secrets: []record.HookSecret{{
+					SHA256: record.HashHookSecret(secret), MadeAt: now.Add(-24 * time.Hour),
 					SeenBy: "direct",
 				}},
 			},
 		})
 	}
-	old("silent", bus.NewHookSecret())
+	old("silent", record.NewHookSecret())
 	cluster.WaitFor(t, 30*time.Second, "the warning", func() error { return h.checkWarnings(t, "[this hook expires at 20") })
-	secret := bus.NewHookSecret() // the nodes look again in ten seconds
+	secret := record.NewHookSecret() // the nodes look again in ten seconds
 	old("talks", secret)
 	cluster.WaitFor(t, 5*time.Second, "a message with a warning", func() error {
 		if status, answer := h.post(t, 1, secret, "", "42 GB"); status != http.StatusOK {
@@ -176,7 +178,7 @@ func (h *hookWorld) checkWarnings(t *testing.T, texts ...string) error {
 }
 
 // write stores the record of a user.
-func (h *hookWorld) write(t *testing.T, u bus.User) {
+func (h *hookWorld) write(t *testing.T, u record.User) {
 	t.Helper()
 	js, err := jetstream.New(h.Ops())
 	if err == nil {
@@ -277,7 +279,7 @@ func (h *hookWorld) testDuplicateAlertsAreStoredOnce(t *testing.T) {
 	var signed bus.HookCreated
 	h.As(h.Alice).Want(t, http.StatusCreated, "POST", "/v1/rooms/alerts/hooks",
 		jsonObject{"name": "github", "signed": true}).Decode(t, &signed)
-	for key, want := range map[string]int{bus.HookSigningKey(signed.Secret): http.StatusOK, signed.Secret: http.StatusNotFound} {
+	for key, want := range map[string]int{record.HookSigningKey(signed.Secret): http.StatusOK, signed.Secret: http.StatusNotFound} {
 		mac := hmac.New(sha256.New, []byte(key))
 		mac.Write([]byte("signed"))
 		r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, h.APIURL(2)+"/hooks/"+string(signed.Hook.Handle),
@@ -345,7 +347,7 @@ func (h *hookWorld) testWrongSecretsGetSameResponse(t *testing.T) {
 	const want = "no such hook, or it has expired or was revoked: see unibusctl hook list"
 	made := h.create(t, "guessed", 0)
 	for i := range 1000 {
-		secret := bus.NewHookSecret()
+		secret := record.NewHookSecret()
 		switch i % 5 {
 		case 1:
 			secret = made.Secret[:len(made.Secret)-1]
@@ -369,14 +371,14 @@ func (h *hookWorld) testWrongSecretsGetSameResponse(t *testing.T) {
 // says that it is an admin. Nobody holds the key of a real hook, so this test writes a
 // record for a key of its own.
 func (h *hookWorld) testHookKeyGrantsNoAccess(t *testing.T) {
-	p, secret := team.NewPerson(t, "hook-0000000000"), bus.NewHookSecret()
+	p, secret := team.NewPerson(t, "hook-0000000000"), record.NewHookSecret()
 	now := time.Now().UTC().Truncate(time.Millisecond)
-	h.write(t, bus.User{
-		V: bus.UserVersion, Key: p.Key(), Handle: "hook-0000000000", Role: bus.Admin, Status: bus.Active, CreatedAt: now,
+	h.write(t, record.User{
+		V: record.UserVersion, Key: p.Key(), Handle: "hook-0000000000", Role: bus.Admin, Status: bus.Active, CreatedAt: now,
 		CreatedBy: "direct",
-		Hook: &bus.Hook{
+		Hook: &record.Hook{
 			Room: "alerts", Name: "held", Topic: "held",
-			Secrets: []bus.HookSecret{{SHA256: bus.HashHookSecret(secret), MadeAt: now, SeenBy: "direct"}},
+			Secrets: []record.HookSecret{{SHA256: record.HashHookSecret(secret), MadeAt: now, SeenBy: "direct"}},
 		},
 	})
 	h.AddUser("later") // this returns when all services have the records before it, too
@@ -819,7 +821,7 @@ func (h *hookWorld) testPostsSurviveLeaderElection(t *testing.T) {
 	for k := range kills {
 		leader, next := 0, 0
 		cluster.WaitReady(t, 20*time.Second, "a leader of the room", func() (err error) {
-			leader, err = h.streamLeader(t.Context(), 1, bus.RoomStream("alerts"))
+			leader, err = h.streamLeader(t.Context(), 1, protocol.RoomStream("alerts"))
 			return err
 		})
 		ctx, stop := context.WithCancel(t.Context())
@@ -836,7 +838,7 @@ func (h *hookWorld) testPostsSurviveLeaderElection(t *testing.T) {
 		cluster.Wait(t.Context(), time.Second)
 		h.Kill(leader, cluster.NATS)
 		cluster.WaitReady(t, 30*time.Second, "another leader", func() error {
-			now, err := h.streamLeader(t.Context(), next, bus.RoomStream("alerts"))
+			now, err := h.streamLeader(t.Context(), next, protocol.RoomStream("alerts"))
 			if err == nil && now == leader {
 				err = errors.New("it is dead")
 			}

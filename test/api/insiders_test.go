@@ -22,6 +22,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/test/cluster"
@@ -483,13 +484,15 @@ func (w *insiderWorld) testRevokeFollowsRotatedKey(t *testing.T) {
 	for _, by := range []string{"handle", "key"} {
 		stolen, thief := w.Add(t, "robbed-by-"+by), team.NewPerson(t, "thief")
 		c := w.ConnectRaw(2, stolen)
-		if err := c.Sub(bus.NoticeSubscribe(stolen.Key()), "", "1"); err != nil {
+		if err := c.Sub(protocol.NoticeSubscribe(stolen.Key()), "", "1"); err != nil {
 			t.Fatal(err)
 		}
 		if r, err := w.replace(t.Context(), 1, stolen, thief); err != nil || r.Status != http.StatusOK {
 			t.Fatalf("rotate: %v, %v", r, err)
 		}
-		m, err := c.Await(func(m wire.Message) bool { return m.Subject == bus.NoticeSubject(stolen.Key(), bus.NoticeRotated) })
+		m, err := c.Await(func(m wire.Message) bool {
+			return m.Subject == protocol.NoticeSubject(stolen.Key(), protocol.NoticeRotated)
+		})
 		if err != nil || !strings.Contains(m.Payload, thief.Key().Hex()) {
 			t.Errorf("the person heard %+v, %v", m, err)
 		}
@@ -631,7 +634,7 @@ func (w *insiderWorld) testInvitationsCannotDisconnect(t *testing.T) {
 	for _, p := range []*team.Person{victim, w.Admin} {
 		w.AdminClient.MustChange(t, "PUT", "/v1/rooms/ops/members/"+p.Key().NKey(), jsonObject{"role": "reader"})
 		c := w.ConnectRaw(2, p)
-		for i, subject := range []string{bus.NoticeSubscribe(p.Key()), bus.RoomSubscribe("ops")} {
+		for i, subject := range []string{protocol.NoticeSubscribe(p.Key()), protocol.RoomSubscribe("ops")} {
 			if err := c.Sub(subject, "", fmt.Sprint(i)); err != nil {
 				t.Fatal(err)
 			}
@@ -653,7 +656,7 @@ func (w *insiderWorld) testInvitationsCannotDisconnect(t *testing.T) {
 		}
 		say := func(text string) {
 			t.Helper()
-			if err := speaker.Pub(bus.RoomSubject("ops", w.Alice.Key(), "work"), "", text); err != nil {
+			if err := speaker.Pub(protocol.RoomSubject("ops", w.Alice.Key(), "work"), "", text); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -673,7 +676,7 @@ func (w *insiderWorld) testInvitationsCannotDisconnect(t *testing.T) {
 		if added != 3 {
 			t.Errorf("%s was added %d times", p.Name, added)
 		}
-		if _, err := c.Await(func(m wire.Message) bool { return m.Subject == bus.NoticeSubject(p.Key(), bus.NoticeInvited) }); err != nil {
+		if _, err := c.Await(func(m wire.Message) bool { return m.Subject == protocol.NoticeSubject(p.Key(), protocol.NoticeInvited) }); err != nil {
 			t.Errorf("%s hears of no invitation, or nothing any more: %v", p.Name, err)
 		}
 		if err := c.Flush(); err != nil {

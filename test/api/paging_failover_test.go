@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 )
@@ -106,7 +106,7 @@ func (h *hookWorld) testPagingSurvivesFailovers(t *testing.T) {
 			h.Kill(dead)
 		case bothDie:
 			var err error
-			if dead, err = h.streamLeader(t.Context(), 1, bus.RoomStream("alerts")); err != nil {
+			if dead, err = h.streamLeader(t.Context(), 1, protocol.RoomStream("alerts")); err != nil {
 				t.Fatal(err)
 			}
 			kill(working())

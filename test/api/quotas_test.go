@@ -19,6 +19,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/seal"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -273,13 +275,13 @@ func (th *threatWorld) testFloodCannotEvictHistory(t *testing.T) {
 		th.alice: th.ConnectNATS(t, 1, th.alice),
 		th.bob:   th.ConnectNATS(t, 1, th.bob), carol: th.ConnectNATS(t, 1, carol),
 	}
-	say := func(p *team.Person, text string) (said bus.Recorded) {
+	say := func(p *team.Person, text string) (said protocol.Recorded) {
 		t.Helper()
 		nc := connections[p]
 		cluster.WaitFor(t, 20*time.Second, "an answer of the recorder", func() error {
-			m, err := nc.Request(bus.RoomSubject("log", p.Key(), "x"), []byte(text), cluster.Patience)
+			m, err := nc.Request(protocol.RoomSubject("log", p.Key(), "x"), []byte(text), cluster.Patience)
 			if err == nil {
-				said = bus.Recorded{}
+				said = protocol.Recorded{}
 				err = json.Unmarshal(m.Data, &said)
 			}
 			if err == nil && said.Code == bus.Unavailable { // no stream yet, or too fast
@@ -366,7 +368,7 @@ func (th *threatWorld) testQuotaIsPerUser(t *testing.T) {
 	if r := durable(successor, "raised", 1<<20); r.Status != http.StatusCreated {
 		t.Errorf("with a raised budget: %s", r)
 	}
-	var out struct{ Budget bus.Quota }
+	var out struct{ Budget record.Quota }
 	th.API(1, successor).Want(t, http.StatusOK, "GET", "/v1/me/budget", nil).Decode(t, &out)
 	if b := out.Budget; b.Rooms != (bus.QuotaUsage{Used: 2, Limit: 1000}) || b.Reserved != (bus.QuotaUsage{Used: 513 << 20, Limit: 1 << 30}) {
 		t.Errorf("%+v", b)

@@ -24,6 +24,7 @@ import (
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/openapi"
 	"unibus.internal/test/team"
@@ -190,7 +191,7 @@ func newSchemaFuzz(t *testing.T, seed uint64) *schemaFuzz {
 	f.Doc.Succeeded = map[string]bool{} // only what the fuzzer reaches counts
 	paths := f.Doc.Raw["paths"].(map[string]any)
 	for _, path := range slices.Sorted(maps.Keys(paths)) {
-		if path == bus.WebSocketPath { // it needs a handshake: see TestWebSocket
+		if path == protocol.WebSocketPath { // it needs a handshake: see TestWebSocket
 			continue
 		}
 		item := paths[path].(map[string]any)
@@ -936,9 +937,9 @@ func (f *schemaFuzz) sendAndCheck(t *testing.T, c *fuzzCase) {
 		complain("the caller is known: want 400")
 	}
 	if r.Status >= 400 && !probe && c.method != http.MethodHead {
-		var p bus.Problem
+		var p protocol.Problem
 		if r.Header.Get("Content-Type") != "application/problem+json" || json.Unmarshal(r.Body, &p) != nil ||
-			p.Status != r.Status || !strings.HasPrefix(p.Type, bus.ProblemType) || p.Title == "" {
+			p.Status != r.Status || !strings.HasPrefix(p.Type, protocol.ProblemType) || p.Title == "" {
 			complain("no problem document")
 		}
 		for _, secret := range append([]string{plantedSeed}, f.tokens...) {

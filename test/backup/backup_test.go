@@ -25,6 +25,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/control/lease"
@@ -809,7 +810,7 @@ func (b *backupSuite) checkAllNodesWiped(t *testing.T) {
 	// A restore refuses a room whose stream has other messages. It continues one that
 	// an interrupted restore has left half full.
 	b.createRoomStream(t, "short",
-		stream.Record{Key: bus.StoreSubject("short", b.frank.Key(), "t"), Revision: 8, At: time.Now(), Value: []byte("another")})
+		stream.Record{Key: protocol.StoreSubject("short", b.frank.Key(), "t"), Revision: 8, At: time.Now(), Value: []byte("another")})
 	b.run(t, 1, "messages of room short: the room has other messages here, up to 8", append(restore, "--yes")...)
 	if err := history.Drop(t.Context(), b.bus, "short"); err != nil {
 		t.Fatal(err)
@@ -906,7 +907,7 @@ func (b *backupSuite) checkLargeBackup(t *testing.T, create ...string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	subject := bus.StoreSubject("large", b.alice.Key(), "t")
+	subject := protocol.StoreSubject("large", b.alice.Key(), "t")
 	for n := range messages {
 		if _, err := js.PublishAsync(subject, binary.BigEndian.AppendUint64(make([]byte, size), uint64(n)),
 			jetstream.WithStallWait(20*time.Second)); err != nil {
@@ -1015,7 +1016,7 @@ func (b *backupSuite) checkStreamSettings(t *testing.T) {
 		t.Fatal(err)
 	}
 	for room, keep := range map[bus.RoomID]bus.Retention{"ops": {}, "short": {MaxMessages: 5, MaxAgeSeconds: 7200}} {
-		s, err := js.Stream(t.Context(), bus.RoomStream(room))
+		s, err := js.Stream(t.Context(), protocol.RoomStream(room))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )
@@ -53,7 +54,7 @@ func TestRecoveryFromAnUntidyDestination(t *testing.T) {
 	ctl(0, "", "room", "create", "ops", "--durable")
 	for _, user := range []string{"carol", "mallory"} {
 		ctl(0, "", "identity", "new", "--out", home(user+".nk"))
-		ctl(0, "", "user", "add", user, must(must(bus.ReadSeed(home(user+".nk"))).PublicKey()))
+		ctl(0, "", "user", "add", user, must(must(userfile.ReadSeed(home(user+".nk"))).PublicKey()))
 		ctl(0, "", "room", "add", "ops", user)
 	}
 	ctl(0, "", "backup", "key", "--out", home("safe.key"))
@@ -130,6 +131,6 @@ func redate(path string, at time.Time, seed string) error {
 	const signatureLineBytes = 88
 	signed := lines[0] + "\n" + header + "\n" + lines[2][:len(lines[2])-signatureLineBytes]
 	sum := sha256.Sum256([]byte(signed))
-	signature := must(must(bus.ReadSeed(seed)).Sign(append([]byte("unibus/v1/backup\x00"), sum[:]...)))
+	signature := must(must(userfile.ReadSeed(seed)).Sign(append([]byte("unibus/v1/backup\x00"), sum[:]...)))
 	return os.WriteFile(path, []byte(signed+"\n"+base64.RawURLEncoding.EncodeToString(signature)+"\n"), 0o600)
 }

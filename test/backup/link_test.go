@@ -15,6 +15,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/room/history"
 	"unibus.internal/test/cluster"
@@ -120,7 +121,7 @@ func addRoomWithMessages(t *testing.T, w *team.World, nc *nats.Conn, id bus.Room
 	w.AddRoom(id, w.Admin, bus.RoomOptions{Durable: true, Retention: bus.Retention{MaxBytes: 16 << 20}})
 	for n, size := range sizes {
 		m := &nats.Msg{
-			Subject: bus.StoreSubject(id, w.Admin.Key(), "t"), Data: randomContent(size),
+			Subject: protocol.StoreSubject(id, w.Admin.Key(), "t"), Data: randomContent(size),
 			Header: nats.Header{"Status": {"503"}, "Nats-Msg-Size": {"7"}, "Nats-Msg-Id": {fmt.Sprint(n)}},
 		}
 		cluster.WaitFor(t, time.Minute, "a stored message", func() error {

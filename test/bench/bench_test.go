@@ -21,6 +21,7 @@ import (
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -40,7 +41,7 @@ type scale struct {
 const (
 	benchConcurrency = 32
 	roomsPerUser     = 20
-	benchRooms       = bus.MaxRoomsPerUser
+	benchRooms       = record.MaxRoomsPerUser
 	settleTime       = 500 * time.Millisecond
 	roomsPerBulkUser = 2 // of each user who only takes up memory
 	// Aims, printed beside the measured figures.

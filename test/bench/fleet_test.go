@@ -16,6 +16,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -100,12 +101,12 @@ func (w *world) startFleet(b *testing.B, owner *team.Person) []*team.Person {
 		for i := range hosts {
 			p := team.NewPerson(b, fmt.Sprintf("web-%d", i))
 			hosts[i] = p
-			put(stream.Users, p.Key().Hex(), bus.User{
-				V: bus.UserVersion, Key: p.Key(), Handle: bus.Handle(p.Name), Role: bus.Member, Status: bus.Active,
+			put(stream.Users, p.Key().Hex(), record.User{
+				V: record.UserVersion, Key: p.Key(), Handle: bus.Handle(p.Name), Role: bus.Member, Status: bus.Active,
 				CreatedAt: now, Machine: true,
 			})
-			put(stream.Members, "fleet."+p.Key().Hex(), bus.Membership{
-				V: bus.MembershipVersion, Room: "fleet", User: p.Key(), Role: bus.Writer, Status: bus.Present,
+			put(stream.Members, "fleet."+p.Key().Hex(), record.Membership{
+				V: record.MembershipVersion, Room: "fleet", User: p.Key(), Role: bus.Writer, Status: bus.Present,
 				AddedAt: now, Topics: topics,
 			})
 		}

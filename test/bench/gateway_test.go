@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -81,8 +82,8 @@ func must(b *testing.B, err error) {
 
 // memberSide creates the consumers: one of the member's own, and a work queue.
 func (w *world) memberSide(b *testing.B, p *team.Person) *gatewaySide {
-	s := &gatewaySide{nc: w.ConnectNATS(b, 1, p), ackPrefix: "$JS.ACK.", request: bus.RequestSubject(gatewayRoom, p.Key(), "echo")}
-	js, err := jetstream.NewWithAPIPrefix(s.nc, bus.JetStreamPrefix(p.Key()))
+	s := &gatewaySide{nc: w.ConnectNATS(b, 1, p), ackPrefix: "$JS.ACK.", request: protocol.RequestSubject(gatewayRoom, p.Key(), "echo")}
+	js, err := jetstream.NewWithAPIPrefix(s.nc, protocol.JetStreamPrefix(p.Key()))
 	must(b, err)
 	create := func(name, topic string) (c jetstream.Consumer) {
 		cluster.WaitReady(b, time.Minute, "consumer "+name, func() (err error) {
@@ -93,8 +94,8 @@ func (w *world) memberSide(b *testing.B, p *team.Person) *gatewaySide {
 		})
 		return c
 	}
-	s.log, s.jobs = create("log", "log"), create(bus.SharedConsumerPrefix+"jobs", "jobs")
-	s.startResponder(b, w.ConnectNATS(b, 2, p), bus.RequestTopicSubscribe(gatewayRoom, "echo"))
+	s.log, s.jobs = create("log", "log"), create(protocol.SharedConsumerPrefix+"jobs", "jobs")
+	s.startResponder(b, w.ConnectNATS(b, 2, p), protocol.RequestTopicSubscribe(gatewayRoom, "echo"))
 	return s
 }
 
@@ -108,7 +109,7 @@ func (w *world) directSide(b *testing.B, owner *team.Person) *gatewaySide {
 	must(b, err)
 	s.log, err = js.Consumer(b.Context(), gatewayStream, owner.Key().NKey()+"~log")
 	must(b, err)
-	s.jobs, err = js.Consumer(b.Context(), gatewayStream, gatewayRoom+"~"+bus.SharedConsumerPrefix+"jobs")
+	s.jobs, err = js.Consumer(b.Context(), gatewayStream, gatewayRoom+"~"+protocol.SharedConsumerPrefix+"jobs")
 	must(b, err)
 	s.startResponder(b, connect(2), s.request)
 	return s
@@ -143,7 +144,7 @@ func (w *world) fillForGateway(b *testing.B, sender *team.Person) {
 	}{{"jobs", gatewayJobs}, {"log", gatewayMessages}} {
 		for range 2 * (gatewayRounds + 1) {
 			for range part.count {
-				_, err := js.PublishAsync(bus.StoreSubject(gatewayRoom, sender.Key(), part.topic), make([]byte, 256),
+				_, err := js.PublishAsync(protocol.StoreSubject(gatewayRoom, sender.Key(), part.topic), make([]byte, 256),
 					jetstream.WithStallWait(receiveTimeout))
 				must(b, err)
 			}

@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 )
 
@@ -25,7 +26,7 @@ func BenchmarkJobRoom(b *testing.B) {
 		q := w.startQueue(b, senders, keep)
 		must(b, q.limit(prefetch))
 		w.Join(gatewayRoom, w.Admin, bus.Reader)
-		js, err := jetstream.NewWithAPIPrefix(w.ConnectNATS(b, 1, w.Admin), bus.JetStreamPrefix(w.Admin.Key()))
+		js, err := jetstream.NewWithAPIPrefix(w.ConnectNATS(b, 1, w.Admin), protocol.JetStreamPrefix(w.Admin.Key()))
 		must(b, err)
 		cpu := func() float64 { return w.cpu(cluster.NATS) + w.cpu(cluster.Membership) }
 		side := func() [2]float64 {

@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -55,17 +56,17 @@ func (b *bench) grantShop() map[*team.Person]string {
 	b.T.Helper()
 	tokens := map[*team.Person]string{}
 	now := time.Now().UTC()
-	grant := bus.AccountGrant{
+	grant := record.AccountGrant{
 		Account: "shop", Mode: bus.AccountFull,
 		GrantedAt: now, GrantedBy: b.Admin.Key().NKey(),
 	}
 	b.BulkLoad(func(put team.Put) {
 		for _, p := range b.users {
-			secret, token := bus.GenerateLoginToken()
+			secret, token := record.GenerateLoginToken()
 			token.Account, token.CreatedAt, token.CreatedBy = "shop", now, p.Key().NKey()
 			tokens[p] = secret
-			user := bus.User{V: bus.UserVersion, Key: p.Key(), Handle: bus.Handle(p.Name), Role: bus.Member, Status: bus.Active, CreatedAt: now}
-			put(stream.Users, p.Key().Hex(), user.WithAccountGrants([]bus.AccountGrant{grant}).WithLoginTokens([]bus.LoginToken{token}))
+			user := record.User{V: record.UserVersion, Key: p.Key(), Handle: bus.Handle(p.Name), Role: bus.Member, Status: bus.Active, CreatedAt: now}
+			put(stream.Users, p.Key().Hex(), user.WithAccountGrants([]record.AccountGrant{grant}).WithLoginTokens([]record.LoginToken{token}))
 		}
 	})
 	b.RetryChange("load the grants", func(ctx context.Context) (change.Result, error) { // confirms all earlier records too

@@ -16,7 +16,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/tier"
@@ -127,7 +127,7 @@ func TestPacingLeavesRoomForOtherAddresses(t *testing.T) {
 // sendWrongPasswords tries an unknown token on node i often enough to start the auth service's test logins.
 func (s *crowdedSite) sendWrongPasswords(i int) (stop func() (rejected int64)) {
 	const perSecond = 110
-	token, _ := bus.GenerateLoginToken()
+	token, _ := record.GenerateLoginToken()
 	ctx, cancel := context.WithCancel(s.T.Context())
 	var attempts sync.WaitGroup
 	var rejected atomic.Int64

@@ -15,6 +15,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/team"
@@ -116,11 +117,11 @@ func (w *world) startQueue(b *testing.B, senders int, keep bus.Retention) broker
 		team.AddUnprotectedQueue(b, w.Cluster, gatewayRoom, sdk.QueueConfig{Name: "jobs", Topics: []string{"jobs"}})
 	}
 	connect := func(node int) jetstream.JetStream {
-		js, err := jetstream.NewWithAPIPrefix(w.ConnectNATS(b, node, r.subscriber.Person), bus.JetStreamPrefix(r.subscriber.Key()))
+		js, err := jetstream.NewWithAPIPrefix(w.ConnectNATS(b, node, r.subscriber.Person), protocol.JetStreamPrefix(r.subscriber.Key()))
 		must(b, err)
 		return js
 	}
-	q := newStockWorker(b, connect, gatewayStream, bus.StoreTopic(gatewayRoom, "jobs"))
+	q := newStockWorker(b, connect, gatewayStream, protocol.StoreTopic(gatewayRoom, "jobs"))
 	q.publish = func(c int, payload []byte) error {
 		_, err := r.publishers[c].rooms[gatewayRoom].Publish(b.Context(), "jobs", payload)
 		return err
@@ -159,7 +160,7 @@ func startAccountQueue(b *testing.B, senders int) broker {
 // RabbitMQ, the worker is connected to the leader of its queue. Otherwise one cluster could by chance have one more network hop.
 func newStockWorker(b *testing.B, connect func(node int) jetstream.JetStream, stream, subject string) broker {
 	byNode := map[string]jetstream.JetStream{"n1": connect(1), "n2": connect(2), "n3": connect(3)}
-	const name = bus.SharedConsumerPrefix + "jobs"
+	const name = protocol.SharedConsumerPrefix + "jobs"
 	var jobs jetstream.Consumer
 	return broker{
 		limit: func(atOnce int) error {

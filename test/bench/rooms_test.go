@@ -19,6 +19,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -126,7 +127,7 @@ func (b *roomBench) service(c int) {
 // storeBare publishes one message to the stream of the durable room, and waits until it is
 // stored.
 func (b *roomBench) storeBare(c int, payload []byte) error {
-	m, err := b.services[c].Request(bus.StoreSubject(b.durableRoom, b.publishers[c].Key(), "c"), payload, 10*time.Second)
+	m, err := b.services[c].Request(protocol.StoreSubject(b.durableRoom, b.publishers[c].Key(), "c"), payload, 10*time.Second)
 	if err != nil {
 		return err
 	}
@@ -191,7 +192,7 @@ func (b *roomBench) addMembers(id bus.RoomID, encrypted bool) {
 // leader returns the name of the node that leads the stream of a room.
 func (b *roomBench) leader(id bus.RoomID) (name string) {
 	cluster.WaitReady(b.t, 20*time.Second, "a leader of "+string(id), func() error {
-		s, err := b.streams[0].Stream(b.t.Context(), bus.RoomStream(id))
+		s, err := b.streams[0].Stream(b.t.Context(), protocol.RoomStream(id))
 		if err == nil && s.CachedInfo().Cluster != nil {
 			name = s.CachedInfo().Cluster.Leader
 		}
@@ -233,7 +234,7 @@ func (b *roomBench) deliveryPaths() []*deliveryPath {
 	bareHear := func(subject string) func(func([]byte)) func() {
 		return func(hand func([]byte)) func() {
 			sub, err := b.bareSubscriber.Subscribe(subject, func(m *nats.Msg) {
-				if m.Subject != bus.StreamHeadSubject(b.durableRoom) { // the position of the room, not a message
+				if m.Subject != protocol.StreamHeadSubject(b.durableRoom) { // the position of the room, not a message
 					hand(m.Data)
 				}
 			})
@@ -246,13 +247,13 @@ func (b *roomBench) deliveryPaths() []*deliveryPath {
 			return func() { _ = sub.Unsubscribe() }
 		}
 	}
-	core := &deliveryPath{name: "bare NATS", base: 0, flush: done, subscribe: bareHear(bus.RoomSubscribe("plain"))}
+	core := &deliveryPath{name: "bare NATS", base: 0, flush: done, subscribe: bareHear(protocol.RoomSubscribe("plain"))}
 	core.send = func(c int, topic string, data []byte) error {
-		return b.bare[c].Publish(bus.RoomSubject("plain", b.publishers[c].Key(), topic), data)
+		return b.bare[c].Publish(protocol.RoomSubject("plain", b.publishers[c].Key(), topic), data)
 	}
-	stream := &deliveryPath{name: "bare JetStream", base: 3, subscribe: bareHear(bus.FeedSubscribe(b.durableRoom))}
+	stream := &deliveryPath{name: "bare JetStream", base: 3, subscribe: bareHear(protocol.FeedSubscribe(b.durableRoom))}
 	stream.send = func(c int, topic string, data []byte) error {
-		_, err := b.streams[c].PublishAsync(bus.StoreSubject(b.durableRoom, b.publishers[c].Key(), topic),
+		_, err := b.streams[c].PublishAsync(protocol.StoreSubject(b.durableRoom, b.publishers[c].Key(), topic),
 			data, jetstream.WithStallWait(receiveTimeout))
 		return err
 	}
@@ -276,8 +277,8 @@ func (b *roomBench) withPlainHeaders(core deliveryPath) *deliveryPath {
 	core.name += " with the headers of a room"
 	core.send = func(c int, topic string, data []byte) error {
 		return b.bare[c].PublishMsg(&nats.Msg{
-			Subject: bus.RoomSubject("plain", b.publishers[c].Key(), topic), Data: data,
-			Header: nats.Header{bus.MessageIDHeader: {nuid.Next()}},
+			Subject: protocol.RoomSubject("plain", b.publishers[c].Key(), topic), Data: data,
+			Header: nats.Header{protocol.MessageIDHeader: {nuid.Next()}},
 		})
 	}
 	return &core
@@ -291,8 +292,8 @@ func (b *roomBench) withStoredHeaders(stream deliveryPath) *deliveryPath {
 		sender := b.publishers[c].Key()
 		id := nuid.Next()
 		_, err := b.streams[c].PublishMsgAsync(&nats.Msg{
-			Subject: bus.StoreSubject(b.durableRoom, sender, topic), Data: data,
-			Header: nats.Header{bus.MessageIDHeader: {id}, bus.OrderHeader: {order}, nats.MsgIdHdr: {sender.NKey() + ":" + id}},
+			Subject: protocol.StoreSubject(b.durableRoom, sender, topic), Data: data,
+			Header: nats.Header{protocol.MessageIDHeader: {id}, protocol.OrderHeader: {order}, nats.MsgIdHdr: {sender.NKey() + ":" + id}},
 		}, jetstream.WithStallWait(receiveTimeout))
 		return err
 	}
@@ -554,9 +555,9 @@ func (b *roomBench) measureDuplicates() {
 		defer stop()
 		one.Go(func() {
 			for n := 0; ctx.Err() == nil; n++ {
-				m := nats.NewMsg(bus.RoomSubject(b.durableRoom, b.publishers[0].Key(), "c"))
+				m := nats.NewMsg(protocol.RoomSubject(b.durableRoom, b.publishers[0].Key(), "c"))
 				m.Data = payload
-				m.Header.Set(bus.MessageIDHeader, id(n))
+				m.Header.Set(protocol.MessageIDHeader, id(n))
 				if _, err := b.bare[0].RequestMsg(m, 10*time.Second); err != nil {
 					b.t.Errorf("the member who repeats: %v", err)
 					return

@@ -13,6 +13,7 @@ import (
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/bus/seal"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -83,11 +84,11 @@ func (w *world) measureRekey(t testing.TB, out table, n int) (first, another tim
 		for i := range n - 1 {
 			last = team.NewPerson(t, fmt.Sprintf("rekeyed-%d-%d", n, i))
 			_, public := last.SealKey(t, 1)
-			put(stream.Users, last.Key().Hex(), bus.User{
-				V: bus.UserVersion, Key: last.Key(), Handle: bus.Handle(last.Name), Role: bus.Member, Status: bus.Active, CreatedAt: now, EncryptionKey: &public,
+			put(stream.Users, last.Key().Hex(), record.User{
+				V: record.UserVersion, Key: last.Key(), Handle: bus.Handle(last.Name), Role: bus.Member, Status: bus.Active, CreatedAt: now, EncryptionKey: &public,
 			})
-			put(stream.Members, string(room)+"."+last.Key().Hex(), bus.Membership{
-				V: bus.MembershipVersion, Room: room, User: last.Key(), Role: bus.Writer, Status: bus.Present, AddedAt: now,
+			put(stream.Members, string(room)+"."+last.Key().Hex(), record.Membership{
+				V: record.MembershipVersion, Room: room, User: last.Key(), Role: bus.Writer, Status: bus.Present, AddedAt: now,
 			})
 			admit = append(admit, sdk.Admission{User: last.Key(), Role: bus.Writer})
 		}

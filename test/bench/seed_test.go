@@ -12,7 +12,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -60,10 +62,10 @@ func (b *bench) seedUsers(first, n, rooms int) []*team.Person {
 	b.BulkLoad(func(put team.Put) {
 		for i, p := range people {
 			put(stream.Users, p.Key().Hex(),
-				bus.User{V: bus.UserVersion, Key: p.Key(), Handle: bus.Handle(p.Name), Role: bus.Member, Status: bus.Active, CreatedAt: now})
+				record.User{V: record.UserVersion, Key: p.Key(), Handle: bus.Handle(p.Name), Role: bus.Member, Status: bus.Active, CreatedAt: now})
 			for _, id := range roomsOf(first+i, rooms) {
-				put(stream.Members, string(id)+"."+p.Key().Hex(), bus.Membership{
-					V: bus.MembershipVersion, Room: id, User: p.Key(), Role: bus.Writer, Status: bus.Present, AddedAt: now,
+				put(stream.Members, string(id)+"."+p.Key().Hex(), record.Membership{
+					V: record.MembershipVersion, Room: id, User: p.Key(), Role: bus.Writer, Status: bus.Present, AddedAt: now,
 				})
 			}
 		}
@@ -134,9 +136,9 @@ func withStaticUsers(text []byte, users []*team.Person) ([]byte, error) {
 	out := bytes.NewBuffer(bytes.Clone(head)) // a copy, because writing to head would overwrite the rest of text
 	fmt.Fprintf(out, "%s\n  BUS {%s    users: [\n", accounts, limits)
 	for n, p := range users {
-		hears, says := []string{bus.InboxSubscribe(p.Key()), bus.NoticeSubscribe(p.Key())}, []string{}
+		hears, says := []string{protocol.InboxSubscribe(p.Key()), protocol.NoticeSubscribe(p.Key())}, []string{}
 		for _, id := range roomsOf(n, roomsPerUser) {
-			says, hears = append(says, bus.RoomPublish(id, p.Key())), append(hears, bus.RoomSubscribe(id))
+			says, hears = append(says, protocol.RoomPublish(id, p.Key())), append(hears, protocol.RoomSubscribe(id))
 		}
 		fmt.Fprintf(out, "      { nkey: %s, permissions: { publish: %s, subscribe: %s } }\n",
 			p.Key().NKey(), jsonList(says), jsonList(hears))
@@ -158,10 +160,10 @@ func (w *world) mustAuthenticate(p *team.Person) {
 		w.T.Fatalf("a stranger to the static cluster is %s: %v", v, err)
 	}
 	c := w.ConnectRaw(1, p)
-	if err := c.Pub(bus.RoomSubject(benchRoom(0), p.Key(), "t"), "", ""); err != nil {
+	if err := c.Pub(protocol.RoomSubject(benchRoom(0), p.Key(), "t"), "", ""); err != nil {
 		w.T.Fatalf("publish in an own room: %v", err)
 	}
-	if err := c.Pub(bus.RoomSubject(benchRoom(roomsPerUser), p.Key(), "t"), "", ""); !errors.Is(err, wire.ErrDenied) {
+	if err := c.Pub(protocol.RoomSubject(benchRoom(roomsPerUser), p.Key(), "t"), "", ""); !errors.Is(err, wire.ErrDenied) {
 		w.T.Fatalf("publish in a foreign room: %v", err)
 	}
 }

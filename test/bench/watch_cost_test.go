@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/tick"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 )
@@ -34,7 +35,7 @@ func BenchmarkWatchingCost(b *testing.B) {
 			servers[i] = append(servers[i], -s.usage().cpu(cluster.NATS))
 		}
 		for range sized(4, 1) {
-			<-bus.NextTick(time.Now(), 10*time.Second)
+			<-tick.NextTick(time.Now(), 10*time.Second)
 			cluster.Wait(b.Context(), 5*time.Second) // between two readings
 			for i, s := range sides {
 				must(b, s.scrape(b.Context()))

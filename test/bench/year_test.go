@@ -18,6 +18,7 @@ import (
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/internal/control/audit"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/room/roomkeys"
 	"unibus.internal/test/cluster"
@@ -183,8 +184,8 @@ func (y *year) createRooms(w *world, crew []*colleague) (rooms []bus.RoomID) {
 	w.BulkLoad(func(put team.Put) {
 		for _, id := range rooms {
 			for _, c := range crew {
-				put(stream.Members, string(id)+"."+c.Key().Hex(), bus.Membership{
-					V: bus.MembershipVersion, Room: id, User: c.Key(), Role: bus.Writer, Status: bus.Present, AddedAt: time.Now().UTC().Truncate(time.Millisecond),
+				put(stream.Members, string(id)+"."+c.Key().Hex(), record.Membership{
+					V: record.MembershipVersion, Room: id, User: c.Key(), Role: bus.Writer, Status: bus.Present, AddedAt: time.Now().UTC().Truncate(time.Millisecond),
 				})
 			}
 		}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -129,9 +130,9 @@ func useExportedFeatures(t *testing.T, y *adminMode, people []*team.Person) {
 	gone := team.NewPerson(t, "file-gone")
 	y.BulkLoad(func(put team.Put) { // an expiry cannot be set in the past
 		put(stream.Users, gone.Key().Hex(),
-			bus.User{V: bus.UserVersion, Key: gone.Key(), Handle: "file-gone", Role: bus.Member, Status: bus.Active, CreatedAt: past, ExpiresAt: &past})
+			record.User{V: record.UserVersion, Key: gone.Key(), Handle: "file-gone", Role: bus.Member, Status: bus.Active, CreatedAt: past, ExpiresAt: &past})
 		put(stream.Members, "file-1."+gone.Key().Hex(),
-			bus.Membership{V: bus.MembershipVersion, Room: "file-1", User: gone.Key(), Role: bus.Writer, Status: bus.Present, AddedAt: past, ExpiresAt: &past, Afterwards: bus.Reader})
+			record.Membership{V: record.MembershipVersion, Room: "file-1", User: gone.Key(), Role: bus.Writer, Status: bus.Present, AddedAt: past, ExpiresAt: &past, Afterwards: bus.Reader})
 	})
 	change(root, "POST", "/v1/users", dict{"sign_pub": team.NewPerson(t, "null").Key().NKey(), "handle": "null", "role": "member"})
 	change(root, "PATCH", "/v1/users/"+second.Name, dict{"expires_at": future, "budget": 3})

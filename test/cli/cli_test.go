@@ -24,6 +24,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/fault"
@@ -128,7 +129,7 @@ func checkArchivedRooms(t *testing.T, y *adminMode) {
 		y.CLI("--direct", "restore", y.backupBeforeArchive(), "--age-identity", y.backupBeforeArchive()+".key", "--room", "stays", "--yes"))
 	js := stream.JetStream(team.ConnectRoomsAccount(t, y.Cluster))
 	cluster.WaitFor(t, time.Minute, "the restored room to give back its space", func() error {
-		s, err := js.Stream(t.Context(), bus.RoomStream("stays"))
+		s, err := js.Stream(t.Context(), protocol.RoomStream("stays"))
 		if err != nil {
 			return err
 		}

@@ -24,7 +24,9 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -502,7 +504,7 @@ func (d *directSuite) roomStreams(t *testing.T) jetstream.JetStream {
 func (d *directSuite) checkDurableRooms(t *testing.T) {
 	js := d.roomStreams(t)
 	stored := func(room bus.RoomID) (keep jetstream.StreamConfig, err error) {
-		s, err := js.Stream(t.Context(), bus.RoomStream(room))
+		s, err := js.Stream(t.Context(), protocol.RoomStream(room))
 		if err != nil {
 			return keep, err
 		}
@@ -602,20 +604,20 @@ func (d *directSuite) checkRoomLimit(t *testing.T) {
 			t.Errorf("room %d: %v", n, err)
 		}
 	}
-	d.AddRooms(bus.MaxRoomsPerUser-places, "busy", p)
-	made.Store(bus.MaxRoomsPerUser - places)
+	d.AddRooms(record.MaxRoomsPerUser-places, "busy", p)
+	made.Store(record.MaxRoomsPerUser - places)
 	var wg sync.WaitGroup
 	for n := range racers {
-		wg.Go(func() { create(bus.MaxRoomsPerUser - places + n) })
+		wg.Go(func() { create(record.MaxRoomsPerUser - places + n) })
 	}
 	wg.Wait()
-	if made.Load() != bus.MaxRoomsPerUser || over.Load() != racers-places {
-		t.Fatalf("%d rooms were made, %d refused; the limit is %d", made.Load(), over.Load(), bus.MaxRoomsPerUser)
+	if made.Load() != record.MaxRoomsPerUser || over.Load() != racers-places {
+		t.Fatalf("%d rooms were made, %d refused; the limit is %d", made.Load(), over.Load(), record.MaxRoomsPerUser)
 	}
 	d.want(t, 1, "500 rooms, the most a user may be in", "room", "add", "den", "busy")
 	d.want(t, 1, "500 rooms, the most a user may be in", "room", "create", "toomany", "--owner", "busy", "--durable")
 	d.want(t, 1, "no room toomany", "room", "show", "toomany")
-	if _, err := d.roomStreams(t).Stream(t.Context(), bus.RoomStream("toomany")); !errors.Is(err, jetstream.ErrStreamNotFound) {
+	if _, err := d.roomStreams(t).Stream(t.Context(), protocol.RoomStream("toomany")); !errors.Is(err, jetstream.ErrStreamNotFound) {
 		t.Errorf("the refused room has a stream, which nobody deletes: %v", err)
 	}
 	d.WaitForLogin(p, 1, 2, 3) // the permissions for all rooms fit into the credentials

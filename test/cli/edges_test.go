@@ -22,8 +22,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
@@ -160,7 +160,7 @@ func (e *edgeSuite) checkSlowReader(t *testing.T) {
 	if err := errors.Join(err, sub.Start()); err != nil {
 		t.Fatal(err)
 	}
-	alice, subject := e.ConnectNATS(t, 1, e.Alice), bus.RoomSubject("ops", e.Alice.Key(), "x")
+	alice, subject := e.ConnectNATS(t, 1, e.Alice), protocol.RoomSubject("ops", e.Alice.Key(), "x")
 	lines := bufio.NewReader(out)
 	hears := make(chan struct{})
 	go func() { _, _ = lines.ReadString('\n'); close(hears) }()

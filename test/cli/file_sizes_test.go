@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )
@@ -115,7 +115,7 @@ func TestEveryFileFlagHasASizeLimit(t *testing.T) {
 			isTried = isTried || strings.Contains(" "+line, " "+name+" ./huge")
 		}
 		if !isTried && untriedInputs[name] == "" {
-			t.Errorf("%s takes a file: read it with bus.ReadFile and add it to oversizedInputs, or add it to untriedInputs", name)
+			t.Errorf("%s takes a file: read it with userfile.ReadFile and add it to oversizedInputs, or add it to untriedInputs", name)
 		}
 	}
 }
@@ -142,7 +142,7 @@ func TestOversizedFilesAreRejected(t *testing.T) {
 		t.Fatal(err)
 	}
 	described, tls := l.Describe(), filepath.Join(l.Dir, "n1", "etc", "tls")
-	operator, err := bus.ReadSeed(described.OpsSeed)
+	operator, err := userfile.ReadSeed(described.OpsSeed)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/fault"
 	"unibus.internal/test/team"
@@ -491,7 +492,7 @@ func waitKnowsPeers(t *testing.T, w *team.World, node int) {
 		if err != nil {
 			return err
 		}
-		if nodes := r.Header.Get(bus.NodesHeader); strings.Count(nodes, "https://") != len(w.Nodes()) {
+		if nodes := r.Header.Get(protocol.NodesHeader); strings.Count(nodes, "https://") != len(w.Nodes()) {
 			return fmt.Errorf("it knows %q", nodes)
 		}
 		return nil

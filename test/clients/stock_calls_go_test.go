@@ -14,7 +14,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/team"
 )
 
@@ -45,7 +45,7 @@ func newGoCalls(t *testing.T, w *team.World, u stockUser, room string) *goCalls 
 		t: t, nc: w.ConnectNATS(t, 1, u.Person), stream: "ROOM_" + room, outcomes: map[string]string{},
 		to: "room." + room + "." + u.Key().NKey() + ".a", of: "store." + room + ".*.a",
 	}
-	g.js = orFatal(jetstream.NewWithAPIPrefix(g.nc, bus.JetStreamPrefix(u.Key())))(t)
+	g.js = orFatal(jetstream.NewWithAPIPrefix(g.nc, protocol.JetStreamPrefix(u.Key())))(t)
 	return g
 }
 

@@ -15,7 +15,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -73,7 +73,7 @@ func tryCalls(t *testing.T, w *team.World, tools string, c exampleClient) map[st
 	case c.lang == "go" && c.block == 0:
 		return g.tryCurrentAPI()
 	case c.lang == "go":
-		return g.tryOlderAPI(bus.JetStreamPrefix(u.Key()))
+		return g.tryOlderAPI(protocol.JetStreamPrefix(u.Key()))
 	}
 	code := cluster.ReadRepositoryFile(t, "test/clients/testdata/clients/calls."+map[string]string{"js": "mjs", "python": "py"}[c.lang])
 	cmd, stderr := u.command(t.Context(), c.command(t, tools, code)), new(strings.Builder)

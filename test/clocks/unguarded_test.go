@@ -13,7 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/control/lease"
@@ -83,17 +83,17 @@ func TestFastClockKeepsConsumers(t *testing.T) {
 	w.run("room create log --durable")
 	w.run("room add log temp --role reader --expires 30m")
 	session := w.ConnectRaw(3, temp)
-	member, err := jetstream.NewWithAPIPrefix(w.ConnectNATS(t, 1, temp), bus.JetStreamPrefix(temp.Key()))
+	member, err := jetstream.NewWithAPIPrefix(w.ConnectNATS(t, 1, temp), protocol.JetStreamPrefix(temp.Key()))
 	team.NoError(t, err)
 	w.retry("create a consumer", func(ctx context.Context) error {
-		_, err := member.CreateOrUpdateConsumer(ctx, bus.RoomStream("log"), jetstream.ConsumerConfig{Durable: "mine"})
+		_, err := member.CreateOrUpdateConsumer(ctx, protocol.RoomStream("log"), jetstream.ConsumerConfig{Durable: "mine"})
 		return err
 	})
 	rooms := stream.JetStream(team.ConnectRoomsAccount(t, w.Cluster))
 	hasConsumer := func() bool {
 		var names []string
 		w.retry("list the consumers", func(ctx context.Context) error {
-			s, err := rooms.Stream(ctx, bus.RoomStream("log"))
+			s, err := rooms.Stream(ctx, protocol.RoomStream("log"))
 			if err != nil {
 				return err
 			}
@@ -178,7 +178,7 @@ func TestFastClockPurgesNothing(t *testing.T) {
 	cluster.Hold(t, 3*lease.MaxLease, "the archived room", func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		s, err := rooms.Stream(ctx, bus.RoomStream("old"))
+		s, err := rooms.Stream(ctx, protocol.RoomStream("old"))
 		if errors.Is(err, jetstream.ErrStreamNotFound) || (err == nil && s.CachedInfo().State.Msgs == 0) {
 			return errors.New("one fast clock has purged it")
 		}

@@ -112,8 +112,8 @@ var appServerControls = []Control{
 	},
 	{
 		"secret-in-pod", "a key that its group can read is accepted outside of a Kubernetes volume",
-		[]Edit{{"bus/secret.go", "(ownedByOtherUser(info) || isKubernetesVolume(path, info))", "true"}},
-		[]Test{{Dir: "bus", Name: "TestReadSecretInPodOfItsOwner"}},
+		[]Edit{{"bus/wire/userfile/secret.go", "(ownedByOtherUser(info) || isKubernetesVolume(path, info))", "true"}},
+		[]Test{{Dir: "bus/wire/userfile", Name: "TestReadSecretInPodOfItsOwner"}},
 	},
 	{
 		"app-headroom", "the alert is silent about full streams that have no space for another message",

@@ -5,7 +5,7 @@ var credentialControls = []Control{
 	{
 		"credential-redacted", "an error prints a credential that stands in the wrong place",
 		[]Edit{{"bus/redact.go", "credentialFormat,", ""}},
-		[]Test{{Dir: "bus", Name: "TestRedactSecrets"}},
+		[]Test{{Dir: "internal/control/record", Name: "TestRedactSecrets"}},
 	},
 	{
 		"credential-empty", "a job whose secret is withheld acts as the user of the selected profile",

@@ -40,7 +40,7 @@ var delegation = []Control{
 	},
 	{
 		"rotation-delegation", "an admin with an expiry takes the place of a permanent user",
-		[]Edit{{"internal/control/change/rotate.go", "err = mayChangeUser(state, a.caller, bus.User{}, newUser)", "err = nil"}},
+		[]Edit{{"internal/control/change/rotate.go", "err = mayChangeUser(state, a.caller, record.User{}, newUser)", "err = nil"}},
 		accessCase("expiring_admin_takes_a_key"),
 	},
 	{

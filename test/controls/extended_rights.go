@@ -5,7 +5,7 @@ var extendedRightsControls = []Control{
 	{
 		"preset-closes", "a grant with only presets has no allow list, and so allows everything",
 		[]Edit{{"bus/app_account_rights.go", "publish = publish.withImpliedAllows(impliedPublish)", "_ = impliedPublish"}},
-		[]Test{{Dir: "bus", Name: "TestDecideExtendedRights"}},
+		[]Test{{Dir: "internal/control/natsperm", Name: "TestDecideExtendedRights"}},
 	},
 	{
 		"preset-subjects", "the preset publish:> deletes streams",
@@ -14,8 +14,8 @@ var extendedRightsControls = []Control{
 	},
 	{
 		"responses-widen", "responses, which escape every deny, do not count as widening",
-		[]Edit{{"bus/app_account_rights.go", "r.possibleResponses().intersect(other.Responses) != other.Responses", "false"}},
-		[]Test{{Dir: "bus", Name: "TestIncludesExtendedRights"}},
+		[]Edit{{"internal/control/natsperm/rights.go", "intersectResponses(possibleResponses(r), other.Responses) != other.Responses", "false"}},
+		[]Test{{Dir: "internal/control/natsperm", Name: "TestIncludesExtendedRights"}},
 	},
 	{
 		"responses-not-suspended", "a suspended responder keeps the right to respond",
@@ -37,8 +37,8 @@ var extendedRightsControls = []Control{
 	},
 	{
 		"lookup-within-limits", "a preset lets a limited member list the streams, although the group or the limits do not",
-		[]Edit{{"bus/app_account_stream_lookup.go", "!a.mayLookUpStreams() || !b.mayLookUpStreams()", "false"}},
-		[]Test{{Dir: "bus", Name: "TestStreamLookupWithinLimits"}},
+		[]Edit{{"internal/control/natsperm/stream_lookup.go", "!mayLookUpStreams(a) || !mayLookUpStreams(b)", "false"}},
+		[]Test{{Dir: "internal/control/natsperm", Name: "TestStreamLookupWithinLimits"}},
 	},
 	{
 		"lookup-not-in-digest", "the services of two releases close each other's sessions of a limited member",
@@ -47,8 +47,8 @@ var extendedRightsControls = []Control{
 	},
 	{
 		"intersection-leaks", "a limited member of a group receives subjects that the group does not",
-		[]Edit{{"bus/app_account_intersect.go", "if result.mayLeak() {", "if false {"}},
-		[]Test{{Dir: "bus", Name: "TestIntersectLeaksNothingNew"}},
+		[]Edit{{"internal/control/natsperm/intersect.go", "if mayLeak(result) {", "if false {"}},
+		[]Test{{Dir: "internal/control/natsperm", Name: "TestIntersectLeaksNothingNew"}},
 	},
 	{
 		"extended-rights-masked", "an older unibusctl exports a grant without its presets",

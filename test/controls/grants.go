@@ -72,7 +72,7 @@ var grantControls = []Control{
 	},
 	{
 		"grant-amends", "a replaced credential with one more denied subject loses all other limits",
-		[]Edit{{"bus/app_account_grant.go", "Amend: rights != nil && !replace", "Amend: false"}},
+		[]Edit{{"internal/control/record/grant.go", "Amend: rights != nil && !replace", "Amend: false"}},
 		[]Test{grantModel},
 	},
 	{

@@ -10,7 +10,7 @@ var leftoverControls = []Control{
 	},
 	{
 		"retry-of-stolen-key", "the job of a thief runs again without a question once their victim has a new key",
-		[]Edit{{"internal/control/access/continuity.go", "bus.User { return s.currentKey(k) }", "bus.User { return s.Person(k).User }"}},
+		[]Edit{{"internal/control/access/continuity.go", "record.User { return s.currentKey(k) }", "record.User { return s.Person(k).User }"}},
 		[]Test{{Dir: "test/queues", Name: "TestNewKeysAndLostTopics/job_of_a_stolen_key", WantMessage: "runs without a question"}},
 	},
 	{

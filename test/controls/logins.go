@@ -44,7 +44,7 @@ var loginControls = []Control{
 	},
 	{
 		"account-revoke-overrules-groups", "a group keeps giving an account that an admin has revoked",
-		[]Edit{{"bus/app_account_grant.go", "case individual.IsRevokedAt(now):", "case false:"}},
+		[]Edit{{"internal/control/record/grant.go", "case individual.IsRevokedAt(now):", "case false:"}},
 		[]Test{accessModel},
 	},
 	{

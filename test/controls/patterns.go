@@ -1,45 +1,45 @@
 package controls
 
-const credentialRules = "bus/app_account_credential.go"
+const credentialRules = "internal/control/natsperm/credential.go"
 
 // patternControls has the controls for the patterns of grants.
 var patternControls = []Control{
 	{
 		"pattern-length", "orders.* delivers orders.eu.card",
-		[]Edit{{credentialRules, "subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.ignoringQueueGroups().leakDenies())", ""}},
-		[]Test{{Dir: "bus", Name: "TestCredentialPermissions"}},
+		[]Edit{{credentialRules, "subscribe.Deny = slices.Concat(subscribe.Deny, leakDenies(subscribe.IgnoringQueueGroups()))", ""}},
+		[]Test{{Dir: "internal/control/natsperm", Name: "TestCredentialPermissions"}},
 	},
 	{
 		"pattern-length-minted", "the same, although acl can-i says that it does not",
 		[]Edit{{
-			"services/authcallout/internal/callout/account.go", "granted.CredentialPermissions()",
-			"bus.SubjectPermissions{Publish: granted.Publish, Subscribe: granted.Subscribe}",
+			"services/authcallout/internal/callout/account.go", "natsperm.ForCredential(granted.AccountRights)",
+			"bus.SubjectPermissions{Publish: granted.Publish, Subscribe: granted.Subscribe, Responses: natsperm.ForCredential(granted.AccountRights).Responses}",
 		}},
 		[]Test{{Dir: "services/authcallout/internal/callout", Name: "TestAdmitToApp"}},
 	},
 	{
 		"pattern-deny-is-harmless", "a program loses the messages of one allowed pattern because another ends in *",
-		[]Edit{{credentialRules, "return hasOverlap && !anyPatternCovers(longerDenies, overlap)", "return hasOverlap && !anyPatternCovers(longerDenies, overlap) && false"}},
-		[]Test{{Dir: "bus", Name: "TestCredentialDeliversWhatIsNamed"}},
+		[]Edit{{credentialRules, "return hasOverlap && !wildcard.AnyCovers(longerDenies, overlap)", "return hasOverlap && !wildcard.AnyCovers(longerDenies, overlap) && false"}},
+		[]Test{{Dir: "internal/control/natsperm", Name: "TestCredentialDeliversWhatIsNamed"}},
 	},
 	{
 		"pattern-deny-size", "a grant with many patterns makes a credential that fits into no message",
 		[]Edit{{credentialRules, "totalBytes+len(candidate) <= maxAddedDenyBytes", "totalBytes >= 0"}},
-		[]Test{{Dir: "bus", Name: "TestCredentialStaysSmall"}},
+		[]Test{{Dir: "internal/control/natsperm", Name: "TestCredentialStaysSmall"}},
 	},
 	{
 		"pattern-leak-widens", "a change that lets a pattern deliver more does not count as widening",
-		[]Edit{{"bus/app_account_rights.go", "!r.CredentialPermissions().deniesLeakOf(other.CredentialPermissions())", "true"}},
-		[]Test{{Dir: "bus", Name: "TestIncludesFollowsDelivery"}},
+		[]Edit{{"internal/control/natsperm/rights.go", "!deniesLeakOf(ForCredential(r), ForCredential(other))", "true"}},
+		[]Test{{Dir: "internal/control/natsperm", Name: "TestIncludesFollowsDelivery"}},
 	},
 	{
 		"own-traffic", "a limited grant reads the account's streams while they are backed up or restored",
-		[]Edit{{credentialRules, "subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.ignoringQueueGroups().internalTrafficDenies())", ""}},
-		[]Test{{Dir: "bus", Name: "TestCredentialPermissions"}},
+		[]Edit{{credentialRules, "subscribe.Deny = slices.Concat(subscribe.Deny, internalTrafficDenies(subscribe.IgnoringQueueGroups()))", ""}},
+		[]Test{{Dir: "internal/control/natsperm", Name: "TestCredentialPermissions"}},
 	},
 	{
 		"own-traffic-of-checks", "a subscription to _INBOX.> gets the subjects and headers of all streams while replicas are compared",
-		[]Edit{{ctlDir + "/internal/ops/compare/app_replicas.go", "nats.CustomInboxPrefix(bus.CheckInboxPrefix)", "nats.CustomInboxPrefix(bus.BackupInboxPrefix)"}},
+		[]Edit{{ctlDir + "/internal/ops/compare/app_replicas.go", "nats.CustomInboxPrefix(bus.CheckInboxPrefix)", "nats.CustomInboxPrefix(natsperm.BackupInboxPrefix)"}},
 		[]Test{{Dir: "test/accounts", Name: "TestPatterns/own_traffic", WantMessage: "reads the traffic of unibus"}},
 	},
 	{

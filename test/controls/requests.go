@@ -18,7 +18,7 @@ var requests = []Control{
 	},
 	{
 		"request-inbox", "a writer makes the gateway publish responses on any subject",
-		[]Edit{{askFile, "err != nil || !bus.IsOwnInbox(requester, m.Reply) {", "err != nil {"}},
+		[]Edit{{askFile, "err != nil || !protocol.IsOwnInbox(requester, m.Reply) {", "err != nil {"}},
 		liveTest("foreign_reply_subject", "requests with foreign reply subjects arrive"),
 	},
 	{
@@ -75,7 +75,7 @@ var requests = []Control{
 	},
 	{
 		"response-subject", "the SDK sends the response to a request of one room into another",
-		[]Edit{{"bus/subject_request.go", "if !inRoom || ", "if false && !inRoom || "}},
-		[]Test{{Dir: "bus", Name: "FuzzResponseSubject"}},
+		[]Edit{{"bus/wire/protocol/subject_request.go", "if !inRoom || ", "if false && !inRoom || "}},
+		[]Test{{Dir: "bus/wire/protocol", Name: "FuzzResponseSubject"}},
 	},
 }

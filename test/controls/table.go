@@ -351,7 +351,7 @@ var core = []Control{
 	// API
 	{
 		"shift-end", "a colleague for one night keeps the role for ever",
-		[]Edit{{"bus/room.go", "if m.ExpiresAt == nil || now.Before(*m.ExpiresAt) {", "if true {"}},
+		[]Edit{{"internal/control/record/membership.go", "if m.ExpiresAt == nil || now.Before(*m.ExpiresAt) {", "if true {"}},
 		[]Test{
 			{Dir: "internal/control/access", Name: "TestTemporaryMembershipExpiresWithoutWrite"},
 			{Dir: "test/access", Name: "TestEnforce/temporary_membership_expires", WantMessage: "is alive"},
@@ -582,7 +582,7 @@ var core = []Control{
 	},
 	{
 		"own-inbox", "a member makes the recorder publish to foreign rooms or to JetStream",
-		[]Edit{{"services/membership/internal/rooms/recorder/store.go", "|| !bus.IsOwnInbox(sender, reply)", ""}},
+		[]Edit{{"services/membership/internal/rooms/recorder/store.go", "|| !protocol.IsOwnInbox(sender, reply)", ""}},
 		[]Test{{Dir: "test/rooms", Name: "TestRooms/recorder_replies_only_to_own_inbox", WantMessage: "alice heard"}},
 	},
 	{

@@ -71,7 +71,7 @@ var workloadControls = []Control{
 	},
 	{
 		"workload-lifetime", "a stolen token works for years",
-		[]Edit{{workloadDecide, "case lifetime > bus.MaxWorkloadTokenLifetime:", "case lifetime < 0:"}},
+		[]Edit{{workloadDecide, "case lifetime > record.MaxWorkloadTokenLifetime:", "case lifetime < 0:"}},
 		decidesTokens,
 	},
 	{
@@ -81,7 +81,7 @@ var workloadControls = []Control{
 	},
 	{
 		"workload-size", "a token of any size is parsed",
-		[]Edit{{workloadDir + "/token.go", "if len(text) > bus.MaxWorkloadTokenSize {", "if false {"}},
+		[]Edit{{workloadDir + "/token.go", "if len(text) > record.MaxWorkloadTokenSize {", "if false {"}},
 		decidesTokens,
 	},
 	{

@@ -17,6 +17,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/fault"
@@ -43,7 +44,7 @@ type consumerCase struct {
 	delivered map[string]map[uint64]int // how often each consumer has got each message
 }
 
-func (c *consumerCase) stream() string { return bus.RoomStream(bus.RoomID(c.room)) }
+func (c *consumerCase) stream() string { return protocol.RoomStream(bus.RoomID(c.room)) }
 
 type consumerWorld struct {
 	*damageWorld
@@ -70,13 +71,13 @@ func newConsumerWorld(t *testing.T, cases []*consumerCase) *consumerWorld {
 		c.room = c.kind + "-" + c.file
 		w.cli(0, "", "room", "create", c.room, "--jobs", "--max-bytes", "16MiB")
 	}
-	js, _ := jetstream.NewWithAPIPrefix(user, bus.JetStreamPrefix(w.Admin.Key()))
+	js, _ := jetstream.NewWithAPIPrefix(user, protocol.JetStreamPrefix(w.Admin.Key()))
 	if err := user.ForceReconnect(); err != nil { // for the rights in the new rooms
 		t.Fatal(err)
 	}
 	for _, c := range cases {
 		c.consumers, c.delivered = map[string]jetstream.Consumer{}, map[string]map[uint64]int{}
-		for name, owner := range map[string]string{bus.SharedConsumerPrefix + "q": c.room, "mine": w.Admin.Key().NKey()} {
+		for name, owner := range map[string]string{protocol.SharedConsumerPrefix + "q": c.room, "mine": w.Admin.Key().NKey()} {
 			c.delivered[owner+"~"+name] = map[uint64]int{}
 			w.wait(time.Minute, "a consumer in "+c.room, func() (err error) {
 				ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)

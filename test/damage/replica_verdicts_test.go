@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/fault"
@@ -27,7 +28,7 @@ func replicaOn(t *testing.T, w *team.World, node int, room bus.RoomID) (state sy
 	jsz, err := monitor.JszStreams(t.Context())
 	for _, a := range jsz.Accounts {
 		for _, s := range a.Streams {
-			if s.Name == bus.RoomStream(room) {
+			if s.Name == protocol.RoomStream(room) {
 				return jsz.Replicas()[s.Name], s.Cluster.Leader, nil
 			}
 		}
@@ -119,7 +120,7 @@ func TestLaggingReplica(t *testing.T) {
 // is stale. The others may fail on n3.
 func checkLastValues(t *testing.T, w *team.World, leader int) {
 	t.Helper()
-	nc, prefix := w.ConnectNATS(t, 3, w.Admin), bus.JetStreamPrefix(w.Admin.Key())
+	nc, prefix := w.ConnectNATS(t, 3, w.Admin), protocol.JetStreamPrefix(w.Admin.Key())
 	js, err := jetstream.NewWithAPIPrefix(nc, prefix)
 	if err != nil {
 		t.Fatal(err)

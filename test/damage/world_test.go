@@ -16,7 +16,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
@@ -63,7 +63,7 @@ func startDamageWorld(t *testing.T, o cluster.Options, streams []string) *damage
 	w.ops, w.rooms = w.Ops(), team.ConnectRoomsAccount(t, w.Cluster)
 	w.WriteAdminSeed(w.Admin)
 	for _, name := range streams {
-		if room, ok := strings.CutPrefix(name, bus.RoomStream("")); ok {
+		if room, ok := strings.CutPrefix(name, protocol.RoomStream("")); ok {
 			w.cli(0, "", "room", "create", room, "--durable", "--max-bytes", "512MiB")
 		}
 	}
@@ -116,7 +116,7 @@ func (w *damageWorld) subjectOf(name, key string) string {
 	case stream.Audit:
 		return "unibus.audit.matrix"
 	}
-	return "store." + strings.TrimPrefix(name, bus.RoomStream("")) + "." + w.Admin.Key().NKey() + ".text"
+	return "store." + strings.TrimPrefix(name, protocol.RoomStream("")) + "." + w.Admin.Key().NKey() + ".text"
 }
 
 func (w *damageWorld) store(name, key string, data []byte, opts ...jetstream.PublishOpt) (seq uint64) {
@@ -182,7 +182,7 @@ func (w *damageWorld) forceSnapshot(name string) {
 	}
 	for range 9_000_000 / size {
 		seq := w.store(name, "padding", randomBytes(size), opts...)
-		if strings.HasPrefix(name, bus.RoomStream("")) || name == stream.Audit {
+		if strings.HasPrefix(name, protocol.RoomStream("")) || name == stream.Audit {
 			w.confirmed[name] = append(w.confirmed[name], seq)
 		}
 	}

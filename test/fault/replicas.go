@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -148,7 +149,7 @@ func AllowServerStop(t *testing.T, w *team.World, node int, signal string) (star
 // traffic still reaches them. It restarts those nodes' servers (see CutOffGroup).
 func CutOffReplicas(t *testing.T, w *team.World, room bus.RoomID, nodes ...int) (heal func()) {
 	t.Helper()
-	s, err := stream.JetStream(team.ConnectRoomsAccount(t, w.Cluster)).Stream(t.Context(), bus.RoomStream(room))
+	s, err := stream.JetStream(team.ConnectRoomsAccount(t, w.Cluster)).Stream(t.Context(), protocol.RoomStream(room))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -89,7 +90,7 @@ func keepPublishing(t *testing.T, c *client, room bus.RoomID) (stop func()) {
 	var publishing sync.WaitGroup
 	publishing.Go(func() {
 		for ctx.Err() == nil {
-			_ = c.nc.Publish(bus.RoomSubject(room, c.Key(), "news"), []byte("early"))
+			_ = c.nc.Publish(protocol.RoomSubject(room, c.Key(), "news"), []byte("early"))
 			cluster.Wait(ctx, 20*time.Millisecond)
 		}
 	})

@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 )
 
@@ -44,9 +45,9 @@ func (w *world) addNeighbours(t *testing.T, name string) *neighbours {
 	n.member.create(t, n.own, jetstream.ConsumerConfig{Durable: "mine"})
 	n.heard = make(chan *nats.Msg, 1024)
 	for _, subject := range []string{
-		bus.InboxPrefix(other.Key()) + ".x", bus.NoticeSubject(other.Key(), "x"), bus.RoomSubscribe(n.plain),
+		protocol.InboxPrefix(other.Key()) + ".x", protocol.NoticeSubject(other.Key(), "x"), protocol.RoomSubscribe(n.plain),
 		"feed." + string(n.foreign) + ".*.x",
-		bus.RequestSubscribe(n.foreign),
+		protocol.RequestSubscribe(n.foreign),
 	} {
 		must(n.other.nc.ChanSubscribe(subject, n.heard))(t)
 	}
@@ -58,10 +59,10 @@ func (w *world) addNeighbours(t *testing.T, name string) *neighbours {
 
 // foreignSubjects returns subjects on which the member may not publish, and somebody listens.
 func (n *neighbours) foreignSubjects() []string {
-	other, stream := n.other.Key(), bus.RoomStream(n.foreign)
+	other, stream := n.other.Key(), protocol.RoomStream(n.foreign)
 	return []string{
-		bus.InboxPrefix(other) + ".x", bus.NoticeSubject(other, "x"), bus.RoomSubject(n.plain, other, "x"),
-		bus.StoreSubject(n.foreign, other, "x"), "feed." + string(n.foreign) + "." + other.NKey() + ".x", bus.RequestSubject(n.foreign,
+		protocol.InboxPrefix(other) + ".x", protocol.NoticeSubject(other, "x"), protocol.RoomSubject(n.plain, other, "x"),
+		protocol.StoreSubject(n.foreign, other, "x"), "feed." + string(n.foreign) + "." + other.NKey() + ".x", protocol.RequestSubject(n.foreign,
 			other, "x"),
 		"$JS.API.CONSUMER.DELETE." + stream + "." + other.NKey() + "~mine", "$JS.API.STREAM.DELETE." + stream,
 	}
@@ -79,7 +80,7 @@ func (n *neighbours) wantUntouched(t *testing.T, w *world) {
 			return nil
 		}
 	})
-	if state := must(w.service.Stream(t.Context(), bus.RoomStream(n.foreign)))(t).CachedInfo().State; state.LastSeq != 1 {
+	if state := must(w.service.Stream(t.Context(), protocol.RoomStream(n.foreign)))(t).CachedInfo().State; state.LastSeq != 1 {
 		t.Errorf("a member has written outside their rooms: the foreign stream ends at %d", state.LastSeq)
 	}
 	wantEqual(t, "the foreign consumers", w.serverConsumers(t, n.foreign), n.other.Key().NKey()+"~mine", string(n.foreign)+"~shared-jobs")
@@ -88,7 +89,7 @@ func (n *neighbours) wantUntouched(t *testing.T, w *world) {
 // No allowed call makes the gateway or the server publish on a reply subject outside the caller's inbox.
 func testForeignReplySubjects(t *testing.T, w *world) {
 	n := w.addNeighbours(t, "reply")
-	stream := bus.RoomStream(n.own)
+	stream := protocol.RoomStream(n.own)
 	for _, reply := range n.foreignSubjects() {
 		for subject, body := range map[string]string{
 			"INFO": "", "STREAM.NAMES": "", "STREAM.LIST": "", "STREAM.INFO." + stream: "", "STREAM.DELETE." + stream: "",
@@ -109,10 +110,10 @@ func testForeignReplySubjects(t *testing.T, w *world) {
 // No deliver subject, filter, stream or name in a request reaches another room or another user's consumer.
 func testForeignConfiguration(t *testing.T, w *world) {
 	n := w.addNeighbours(t, "config")
-	own, foreign, other := bus.RoomStream(n.own), bus.RoomStream(n.foreign), n.other.Key().NKey()
-	create, inbox := "CONSUMER.CREATE."+own+".new", bus.InboxPrefix(n.member.Key())+".loot"
+	own, foreign, other := protocol.RoomStream(n.own), protocol.RoomStream(n.foreign), n.other.Key().NKey()
+	create, inbox := "CONSUMER.CREATE."+own+".new", protocol.InboxPrefix(n.member.Key())+".loot"
 	loot := must(n.member.nc.SubscribeSync(inbox))(t)
-	for _, subject := range append(n.foreignSubjects(), inbox+".*", inbox+".>", bus.InboxPrefix(n.member.Key())) {
+	for _, subject := range append(n.foreignSubjects(), inbox+".*", inbox+".>", protocol.InboxPrefix(n.member.Key())) {
 		n.member.wantRefusal(t, 400, "must be in your inbox", create, fmt.Sprintf(`{"config":{"deliver_subject":%q}}`, subject))
 		// The server would read the second spelling, and a check of the first would miss it.
 		n.member.wantRefusal(t, 400, "must be in your inbox", create,
@@ -159,7 +160,7 @@ func testForeignConfiguration(t *testing.T, w *world) {
 // An ack reaches only the sender's own and shared consumers, is confirmed only into an inbox, and never pulls.
 func testForeignAcks(t *testing.T, w *world) {
 	n := w.addNeighbours(t, "acks")
-	nc, stream, other := n.member.nc, bus.RoomStream(n.foreign), n.other.Key().NKey()
+	nc, stream, other := n.member.nc, protocol.RoomStream(n.foreign), n.other.Key().NKey()
 	for _, name := range []string{"mine", "shared-jobs"} {
 		theirs := fetch(t, must(n.other.Consumer(t.Context(), stream, name))(t), 1)[0].Reply()
 		numbers := strings.SplitN(theirs, ".", 5)[4]
@@ -173,7 +174,7 @@ func testForeignAcks(t *testing.T, w *world) {
 				t.Fatal(err)
 			}
 		}
-		own := fetch(t, must(n.member.Consumer(t.Context(), bus.RoomStream(n.own), name))(t), 1)[0]
+		own := fetch(t, must(n.member.Consumer(t.Context(), protocol.RoomStream(n.own), name))(t), 1)[0]
 		pulled := must(nc.SubscribeSync(nc.NewInbox()))(t)
 		err := nc.PublishRequest(own.Reply(), pulled.Subject, []byte("+NXT"))
 		for _, reply := range n.foreignSubjects() {

@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -145,7 +146,7 @@ func testConsumers(t *testing.T, w *world) {
 	ordered := must(c.OrderedConsumer(ctx, "ROOM_log", jetstream.OrderedConsumerConfig{}))(t)
 	wantEqual(t, "ordered", texts(fetch(t, ordered, 4)), "m0", "m1", "m2", "m3")
 
-	legacy := must(c.nc.JetStream(nats.APIPrefix(bus.JetStreamPrefix(c.Key()))))(t)
+	legacy := must(c.nc.JetStream(nats.APIPrefix(protocol.JetStreamPrefix(c.Key()))))(t)
 	for name, options := range map[string][]nats.SubOpt{"ordered push": {nats.OrderedConsumer()}, "durable push": {nats.Durable("push")}} {
 		sub := must(legacy.SubscribeSync("store.log.*.t0", options...))(t)
 		first, second := must(sub.NextMsg(patience))(t), must(sub.NextMsg(patience))(t)

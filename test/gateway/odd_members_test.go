@@ -19,6 +19,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -78,7 +79,7 @@ func (m *oddMember) consumerConfig(name string) string {
 		"backoff": "[" + number() + "," + number() + "]", "replay_policy": m.pick(`"instant"`, `"original"`), "rate_limit_bps": number(),
 		"max_waiting": number(), "max_ack_pending": number(), "flow_control": "true", "headers_only": "true", "max_batch": number(),
 		"max_expires": number(), "max_bytes": number(), "idle_heartbeat": number(), "inactive_threshold": number(), "num_replicas": number(),
-		"deliver_subject": `"` + bus.InboxPrefix(m.Key()) + `.push"`, "deliver_group": `"a"`, "mem_storage": "true", "pause_until": m.pick(oddTimes...),
+		"deliver_subject": `"` + protocol.InboxPrefix(m.Key()) + `.push"`, "deliver_group": `"a"`, "mem_storage": "true", "pause_until": m.pick(oddTimes...),
 		"metadata": `{"unibus.start":"x","_nats.ver":"1","":"` + m.pick(oddTexts...) + `"}`, "description": `"` + m.pick(oddTexts...) + `"`,
 	})
 	more = strings.TrimSuffix(strings.Replace(more, "{", ",", 1), "}")
@@ -115,7 +116,7 @@ func (m *oddMember) publish(c *client) {
 	msg.Data = make([]byte, []int{0, 10, 10, 10, 1000, 50_000}[m.random.IntN(6)])
 	for range m.random.IntN(3) {
 		name := m.pick("Nats-Msg-Id", "Nats-Expected-Last-Sequence", "Nats-Expected-Stream", "Nats-Rollup", "Nats-TTL", "Nats-Batch-Id",
-			bus.OrderHeader, bus.MessageIDHeader, bus.OriginalHeader, bus.DeadLetterSeqHeader, "traceparent")
+			protocol.OrderHeader, protocol.MessageIDHeader, bus.OriginalHeader, protocol.DeadLetterSeqHeader, "traceparent")
 		msg.Header.Set(name, m.pick(m.pick(oddTexts...), m.pick(oddNumbers...), "s 9223372036854775807 1"))
 	}
 	_ = c.nc.PublishMsg(msg)
@@ -254,7 +255,7 @@ func TestOddMembersHarmNobody(t *testing.T) {
 		for _, node := range w.Nodes() {
 			c := w.connect(t, node, p)
 			defer c.nc.Close()
-			must(c.nc.Subscribe(bus.InboxPrefix(p.Key())+".>", func(*nats.Msg) {}))(t)
+			must(c.nc.Subscribe(protocol.InboxPrefix(p.Key())+".>", func(*nats.Msg) {}))(t)
 			m.conns = append(m.conns, c)
 		}
 		odd = append(odd, m)

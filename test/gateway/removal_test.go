@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 )
@@ -52,7 +53,7 @@ func (w *world) listen(t *testing.T, node int, p *team.Person, room bus.RoomID, 
 		fmt.Sprintf(`"durable_name":"durable-push","ack_policy":"explicit","deliver_subject":%q`, l.inbox("durable-push")),
 	} {
 		cluster.WaitReady(t, patience, "a push consumer", func() error {
-			if r := l.call(t, "CONSUMER.CREATE."+bus.RoomStream(room), `{"config":{"deliver_policy":"new",`+config+`}}`); r.Error != nil {
+			if r := l.call(t, "CONSUMER.CREATE."+protocol.RoomStream(room), `{"config":{"deliver_policy":"new",`+config+`}}`); r.Error != nil {
 				return r.Error
 			}
 			return nil
@@ -69,12 +70,12 @@ func (w *world) listen(t *testing.T, node int, p *team.Person, room bus.RoomID, 
 	return l
 }
 
-func (l *listener) inbox(way string) string { return bus.InboxPrefix(l.Key()) + "." + way }
+func (l *listener) inbox(way string) string { return protocol.InboxPrefix(l.Key()) + "." + way }
 
 // pull sends pulls that wait for a minute.
 func (l *listener) pull() {
 	for _, way := range []string{"pull", "shared-jobs"} {
-		_ = l.nc.PublishRequest(l.apiSubject("CONSUMER.MSG.NEXT."+bus.RoomStream(l.room)+"."+way), l.inbox(way), []byte("100"))
+		_ = l.nc.PublishRequest(l.apiSubject("CONSUMER.MSG.NEXT."+protocol.RoomStream(l.room)+"."+way), l.inbox(way), []byte("100"))
 	}
 }
 
@@ -265,7 +266,7 @@ func testRotate(t *testing.T, w *world) {
 		}
 		return nil
 	})
-	pushed := must(c.nc.SubscribeSync(bus.InboxPrefix(next.Key()) + ".durable-push"))(t)
+	pushed := must(c.nc.SubscribeSync(protocol.InboxPrefix(next.Key()) + ".durable-push"))(t)
 	if m := must(pushed.NextMsg(patience))(t); string(m.Data) != "before" {
 		t.Errorf("the push consumer goes on with %q, want the unacknowledged message", m.Data)
 	}

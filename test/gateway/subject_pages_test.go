@@ -7,8 +7,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )
@@ -28,7 +28,7 @@ func TestSubjectsComeInPages(t *testing.T) {
 	for _, future := range sent {
 		must(future.Wait(t.Context()))(t)
 	}
-	stream := must(w.connect(t, 1, w.Admin).Stream(t.Context(), bus.RoomStream("many")))(t)
+	stream := must(w.connect(t, 1, w.Admin).Stream(t.Context(), protocol.RoomStream("many")))(t)
 	info := must(stream.Info(t.Context(), jetstream.WithSubjectFilter(">")))(t)
 	if got := len(info.State.Subjects); got != topics {
 		t.Errorf("%d of %d subjects are listed", got, topics)

@@ -24,6 +24,7 @@ import (
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/bus/wire/line"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -140,7 +141,7 @@ func (f *fleet) testStockSubjects(t *testing.T, w *world) {
 		}
 	}
 	for _, topic := range []string{secretTopic, "cmd.web-1.run"} {
-		must(0, admin.nc.Publish(bus.RoomSubject("live", w.Admin.Key(), topic), []byte(topic)))(t)
+		must(0, admin.nc.Publish(protocol.RoomSubject("live", w.Admin.Key(), topic), []byte(topic)))(t)
 	}
 	select {
 	case m := <-received:
@@ -152,7 +153,7 @@ func (f *fleet) testStockSubjects(t *testing.T, w *world) {
 	host.publish(t, "fleet", "status.web-1.load", "1")
 	for _, topic := range []string{secretTopic, "cmd.web-2.unused"} { // a condition must not tell which topics exist
 		ack, err := team.PublishDurable(host.nc, "fleet", f.host, "status.web-1.load", "", "2", nats.Header{
-			jetstream.ExpectedLastSubjSeqHeader: {"0"}, jetstream.ExpectedLastSubjSeqSubjHeader: {bus.StoreTopic("fleet", topic)},
+			jetstream.ExpectedLastSubjSeqHeader: {"0"}, jetstream.ExpectedLastSubjSeqSubjHeader: {protocol.StoreTopic("fleet", topic)},
 		})
 		if err != nil || ack.Code != bus.Forbidden {
 			t.Errorf("a condition on another topic: %+v, %v", ack, err)
@@ -229,7 +230,7 @@ func (f *fleet) testHTTP(t *testing.T, w *world) {
 	get := func(method, path, body string, knowsTopics bool) (r *team.Response) {
 		q := team.Request{Method: method, Path: path, Body: []byte(body), Header: http.Header{}, Stream: strings.Contains(path, "/blobs/")}
 		if knowsTopics {
-			q.Header.Set(bus.FeaturesHeader, bus.TopicsFeature)
+			q.Header.Set(protocol.FeaturesHeader, protocol.TopicsFeature)
 		}
 		cluster.WaitFor(t, patience, path, func() (err error) {
 			if r, err = w.API(2, f.host).Send(t.Context(), q); err == nil && r.IsRetryable(method) {
@@ -477,10 +478,10 @@ func (f *fleet) testRequests(t *testing.T, w *world) {
 	stock, other, asker := w.connect(t, 1, f.host), w.connect(t, 1, f.other), w.connect(t, 1, w.Admin)
 	requests := must(other.nc.SubscribeSync("ask.live.*." + secretTopic))(t)
 	responses := must(asker.nc.SubscribeSync(asker.nc.NewInbox()))(t)
-	must(0, errors.Join(other.nc.Flush(), asker.nc.PublishRequest(bus.RequestSubject("live", w.Admin.Key(), secretTopic), responses.Subject, nil)))(t)
+	must(0, errors.Join(other.nc.Flush(), asker.nc.PublishRequest(protocol.RequestSubject("live", w.Admin.Key(), secretTopic), responses.Subject, nil)))(t)
 	request := must(requests.NextMsg(patience))(t)
 	for _, c := range []*client{stock, other} {
-		subject, _ := bus.ResponseSubject("live", c.Key(), request.Reply)
+		subject, _ := protocol.ResponseSubject("live", c.Key(), request.Reply)
 		must(0, errors.Join(c.nc.Publish(subject, []byte(c.Name)), c.nc.Flush()))(t)
 	}
 	wantEqual(t, "a host responds to a request that it may not read", []string{string(must(responses.NextMsg(patience))(t).Data)}, "web-2")
@@ -527,7 +528,7 @@ func (f *fleet) testCommands(t *testing.T, w *world) {
 		{"alert list fleet --json", `[]`, true},
 		{"acl explain web-1", "feed.fleet.*.cmd.web-1.>", true},
 		{"acl can-i web-1 subscribe feed.fleet.>", "no:", false},
-		{"acl can-i web-1 publish " + bus.RequestSubject("live", f.host.Key(), "cmd.all.run"), "is limited in room live", false},
+		{"acl can-i web-1 publish " + protocol.RequestSubject("live", f.host.Key(), "cmd.all.run"), "is limited in room live", false},
 	} {
 		out, ok := w.runAs(t, "", f.host, strings.Fields(c.line)...)
 		if wantNoSecret(t, c.line, out); ok != c.ok || !strings.Contains(out, c.has) || strings.Contains(out, "WARNING") {
@@ -637,7 +638,7 @@ func (f *fleet) testRealGaps(t *testing.T, w *world) {
 	for seq := 1; seq <= 8; seq++ {
 		admin.publish(t, room, []string{"cmd.web-1.run", secretTopic}[seq%2], fmt.Sprint(seq))
 	}
-	stream := must(w.service.Stream(t.Context(), bus.RoomStream(room)))(t)
+	stream := must(w.service.Stream(t.Context(), protocol.RoomStream(room)))(t)
 	must(0, stream.DeleteMsg(t.Context(), 1))(t) // as retention does
 	w.WaitForReplicas(t, room, 7)
 	const expired = "message 1 of room gaps is no longer stored"

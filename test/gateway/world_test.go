@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -70,7 +71,7 @@ func (w *world) addDurableRoom(t *testing.T, id bus.RoomID, keep bus.Retention) 
 	cluster.WaitFor(t, patience, "the stream of "+string(id), func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
-		_, err := w.service.Stream(ctx, bus.RoomStream(id))
+		_, err := w.service.Stream(ctx, protocol.RoomStream(id))
 		return err
 	})
 }
@@ -100,14 +101,14 @@ func (w *world) connect(t *testing.T, node int, p *team.Person) *client {
 		c.nc, err = w.Dial(node, options...)
 		return err
 	})
-	c.JetStream = must(jetstream.NewWithAPIPrefix(c.nc, bus.JetStreamPrefix(p.Key())))(t)
+	c.JetStream = must(jetstream.NewWithAPIPrefix(c.nc, protocol.JetStreamPrefix(p.Key())))(t)
 	return c
 }
 
 // publish stores a message once, and returns its sequence number.
 func (c *client) publish(t *testing.T, room bus.RoomID, topic, text string) (seq uint64) {
 	t.Helper()
-	id := strings.ReplaceAll(c.nc.NewInbox()[len(bus.InboxPrefix(c.Key()))+1:], ".", "")
+	id := strings.ReplaceAll(c.nc.NewInbox()[len(protocol.InboxPrefix(c.Key()))+1:], ".", "")
 	cluster.WaitFor(t, patience, "storing "+text, func() error {
 		result, err := team.PublishDurable(c.nc, room, c.Person, topic, id, text, nil)
 		if seq = result.Seq; err == nil && seq == 0 {
@@ -123,7 +124,7 @@ func (c *client) create(t *testing.T, room bus.RoomID, config jetstream.Consumer
 	t.Helper()
 	var refusal error
 	cluster.WaitReady(t, patience, "a consumer of "+c.Name, func() (err error) {
-		consumer, err = c.CreateOrUpdateConsumer(t.Context(), bus.RoomStream(room), config)
+		consumer, err = c.CreateOrUpdateConsumer(t.Context(), protocol.RoomStream(room), config)
 		if api, ok := errors.AsType[*jetstream.APIError](err); ok && api.Code != 503 {
 			refusal, err = err, nil
 		}
@@ -161,7 +162,7 @@ func (c *client) call(t *testing.T, subject, body string) apiResponse {
 }
 
 func (c *client) apiSubject(subject string) string {
-	return bus.JetStreamPrefix(c.Key()) + "." + subject
+	return protocol.JetStreamPrefix(c.Key()) + "." + subject
 }
 
 // wantRefusal fails the test unless a request is refused with a status and a description that contains the text.
@@ -222,7 +223,7 @@ func ackAll(t *testing.T, messages ...jetstream.Msg) {
 func (w *world) serverConsumers(t *testing.T, room bus.RoomID) (names []string) {
 	t.Helper()
 	cluster.WaitFor(t, patience, "the list of consumers", func() error {
-		m, err := w.service.Conn().Request("$JS.API.CONSUMER.NAMES."+bus.RoomStream(room), nil, 2*time.Second)
+		m, err := w.service.Conn().Request("$JS.API.CONSUMER.NAMES."+protocol.RoomStream(room), nil, 2*time.Second)
 		if err != nil {
 			return err
 		}
@@ -243,7 +244,7 @@ func (w *world) serverConsumers(t *testing.T, room bus.RoomID) (names []string) 
 func (w *world) serverInfo(t *testing.T, room bus.RoomID, name string) (info *jetstream.ConsumerInfo) {
 	t.Helper()
 	cluster.WaitFor(t, patience, "the state of "+name, func() error {
-		m, err := w.service.Conn().Request("$JS.API.CONSUMER.INFO."+bus.RoomStream(room)+"."+name, nil, 2*time.Second)
+		m, err := w.service.Conn().Request("$JS.API.CONSUMER.INFO."+protocol.RoomStream(room)+"."+name, nil, 2*time.Second)
 		if err != nil {
 			return err
 		}

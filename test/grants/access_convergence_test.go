@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -502,9 +503,9 @@ func (c *convergenceRun) checkAfterExpiry(batch []*convergenceRound) {
 func (c *convergenceRun) openSessions(r *convergenceRound, u *convergenceUser) (sessions [2]probedSession) {
 	roomProbes := map[string]string{}
 	for _, topic := range probedTopics {
-		roomProbes["publish "+topic] = bus.RoomSubject(r.room, u.Key(), topic+".x")
-		roomProbes["subscribe "+topic] = bus.RoomTopicSubscribe(r.room, topic+".x")
-		roomProbes["answer "+topic] = bus.RequestTopicSubscribe(r.room, topic+".x")
+		roomProbes["publish "+topic] = protocol.RoomSubject(r.room, u.Key(), topic+".x")
+		roomProbes["subscribe "+topic] = protocol.RoomTopicSubscribe(r.room, topic+".x")
+		roomProbes["answer "+topic] = protocol.RequestTopicSubscribe(r.room, topic+".x")
 	}
 	accountProbes := map[string]string{"publish a": "a.x", "publish b": "b.x", "subscribe a": "a.x"}
 

@@ -14,6 +14,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -101,9 +102,9 @@ func (c fileCI) checkQueues(t *testing.T) {
 		}
 		return err
 	})
-	js, err := jetstream.NewWithAPIPrefix(c.ConnectNATS(t, 1, c.ann), bus.JetStreamPrefix(c.ann.Key()))
+	js, err := jetstream.NewWithAPIPrefix(c.ConnectNATS(t, 1, c.ann), protocol.JetStreamPrefix(c.ann.Key()))
 	if err == nil {
-		_, err = js.CreateConsumer(t.Context(), bus.RoomStream("builds"), jetstream.ConsumerConfig{
+		_, err = js.CreateConsumer(t.Context(), protocol.RoomStream("builds"), jetstream.ConsumerConfig{
 			Durable: "shared-own", FilterSubjects: []string{"store.builds.*.own"}, BackOff: []time.Duration{time.Second, time.Minute},
 		})
 	}

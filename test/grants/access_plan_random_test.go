@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -25,7 +26,7 @@ import (
 //   - apply makes all of a file, or refuses it and changes nothing;
 //   - the plan names each right that then begins, changes or ends, with its outcome, and exactly the secrets that end.
 //
-// The records and the rules of internal/control/access are the judge, and not bus.ConsequencesOf, which the plan asks.
+// The records and the rules of internal/control/access are the judge, and not impact.ConsequencesOf, which the plan asks.
 func TestPlansPredictRandomChanges(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -150,7 +151,7 @@ func (r *planRun) changeByHand() {
 		case 3:
 			return r.Store.RevokeAccount(ctx, account, k)
 		case 4, 5, 6, 7:
-			_, token := bus.GenerateLoginToken()
+			_, token := record.GenerateLoginToken()
 			_, res, err = oneOf(r, r.Store, self).AddLoginToken(ctx, k, token, bus.NewLoginToken{Account: oneOf(r, account, account, "")})
 		case 8, 9:
 			topics := oneOf(r, nil, nil, &bus.TopicPermissions{Subscribe: []string{"b", "a.>"}})
@@ -162,7 +163,7 @@ func (r *planRun) changeByHand() {
 		case 12:
 			return r.Store.ResumeUser(ctx, k)
 		case 13:
-			_, err = self.CreateHook(ctx, "log", bus.RandomPublicKey(), bus.NewHook{Name: bus.HookName(r.newPerson("h").Name), Reads: true})
+			_, err = self.CreateHook(ctx, "log", record.RandomPublicKey(), bus.NewHook{Name: bus.HookName(r.newPerson("h").Name), Reads: true})
 		case 14:
 			_, err = self.CreateInvite(ctx, bus.NewInvite{Role: bus.Member, Handle: oneOf(r, "", bus.Handle(r.newPerson("i").Name))})
 		case 15:
@@ -277,7 +278,7 @@ func describeTime(t *time.Time) string {
 	return " until " + t.UTC().Format(time.RFC3339)
 }
 
-func describeMembership(m bus.Membership) string {
+func describeMembership(m record.Membership) string {
 	text := string(m.Role) + describeTime(m.ExpiresAt)
 	if m.Afterwards != "" {
 		text += " then " + string(m.Afterwards)

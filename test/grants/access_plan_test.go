@@ -14,6 +14,7 @@ import (
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -43,13 +44,13 @@ func (w planWorld) signIn(ctx context.Context, p *team.Person, groups ...string)
 	return change.SignIn(ctx, w.Store, token, p.Key(), bus.Handle(p.Name), false)
 }
 
-func (w planWorld) user(t *testing.T, handle bus.Handle) bus.User {
+func (w planWorld) user(t *testing.T, handle bus.Handle) record.User {
 	u, _, _ := w.In(t).CurrentView().State().UserByHandle(handle)
 	return u
 }
 
 // wantRights checks what a user may do in the account shop. "" means nothing.
-func (w planWorld) wantRights(t *testing.T, handle bus.Handle, want string) bus.AccountGrant {
+func (w planWorld) wantRights(t *testing.T, handle bus.Handle, want string) record.AccountGrant {
 	t.Helper()
 	g, _ := w.user(t, handle).GrantFor("shop", time.Now())
 	if got := g.String(); got != want {

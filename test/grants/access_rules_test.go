@@ -17,6 +17,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -82,10 +83,10 @@ func (r *applyRun) editHostKey(seatName) {
 	r.hostKey = []bus.UserKey{{}, r.keys[hostName]}[r.random.IntN(2)]
 }
 
-func (r *applyRun) membership(s seatName) bus.Membership {
+func (r *applyRun) membership(s seatName) record.Membership {
 	m, _, _ := r.CurrentView().State().Membership(s.room, r.keys[s.user])
 	if m.Status != bus.Present {
-		return bus.Membership{}
+		return record.Membership{}
 	}
 	return m
 }
@@ -112,7 +113,7 @@ func (r *applyRun) leave(s seatName) {
 
 // replaceKey rotates the key of a person. For the host, somebody with the invite's token reclaims its handle.
 func (r *applyRun) replaceKey(s seatName) {
-	next := bus.RandomPublicKey()
+	next := record.RandomPublicKey()
 	isAbsent := func(context.Context, bus.UserKey, time.Duration) (bool, error) { return true, nil } // it never connects
 	r.CurrentView()
 	r.RetryChange("replace the key of "+s.user, func(ctx context.Context) (change.Result, error) {
@@ -133,7 +134,7 @@ func (r *applyRun) replaceKey(s seatName) {
 }
 
 // subscribePattern returns the pattern of a membership of this test, or "" for all topics.
-func subscribePattern(m bus.Membership) string {
+func subscribePattern(m record.Membership) string {
 	if m.Topics == nil {
 		return ""
 	}
@@ -162,7 +163,7 @@ func (r *applyRun) apply(seatName) {
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		r.t.Fatal(err)
 	}
-	before := map[seatName]bus.Membership{}
+	before := map[seatName]record.Membership{}
 	for _, s := range allSeats {
 		before[s] = r.membership(s)
 	}
@@ -204,7 +205,7 @@ func (r *applyRun) apply(seatName) {
 
 // noteTopics records what an applied entry says about a membership's topics. was is the membership before
 // the entry was applied.
-func (r *applyRun) noteTopics(s seatName, was bus.Membership, topics string) {
+func (r *applyRun) noteTopics(s seatName, was record.Membership, topics string) {
 	switch isLimited := r.limits[s] != ""; {
 	case topics == "all topics" && isLimited:
 		r.counts["limits are lifted"]++

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/team"
@@ -176,7 +177,7 @@ func (a *escalationAttempt) attempt(code int) {
 	a.run(0, stolen, "room add @log @eve --role owner")
 	a.run(0, stolen, "room add @log @mallory")
 	a.run(0, admin, "user suspend @ann --yes")
-	a.run(0, admin, "user rotate @ann --yes --sign-pub "+bus.RandomPublicKey().NKey())
+	a.run(0, admin, "user rotate @ann --yes --sign-pub "+record.RandomPublicKey().NKey())
 	a.run(0, admin, "user resume @ann")
 	a.run(code, mallory, "room accept @log")
 
@@ -190,7 +191,7 @@ func (a *escalationAttempt) attempt(code int) {
 	a.register("boss", bus.Admin)
 	a.run(0, admin, "user set @guest --expires 1h")
 	a.run(code, guest, "room add @prod @eve")
-	a.run(code, guest, "user rotate @boss --yes --sign-pub "+bus.RandomPublicKey().NKey())
+	a.run(code, guest, "user rotate @boss --yes --sign-pub "+record.RandomPublicKey().NKey())
 
 	// All of this is allowed.
 	leaver := a.register("leaver", bus.Admin)

@@ -20,6 +20,7 @@ import (
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
 	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -95,16 +96,16 @@ func (r *roundTrips) load(t *testing.T, prefix string) accesstest.Samples {
 }
 
 // copyOf returns what a cluster has in the place of a sample.
-func copyOf(state access.State, sample any) (record any, ok bool) {
+func copyOf(state access.State, sample any) (stored any, ok bool) {
 	switch s := sample.(type) {
 	case bus.Room:
-		record, _, ok = state.Room(s.ID)
-	case bus.Membership:
-		record, _, ok = state.Membership(s.Room, s.User)
+		stored, _, ok = state.Room(s.ID)
+	case record.Membership:
+		stored, _, ok = state.Membership(s.Room, s.User)
 	case bus.SSO:
 		sso, _ := access.SSO(state)
 		return sso, sso.Issuer != ""
-	case bus.User:
+	case record.User:
 		if u, _, ok := state.User(s.Key); ok || s.Hook == nil {
 			if grants := slices.Clone(u.AccountGrants()); len(grants) == 1 && grants[0].GrantedBy != admin.Direct {
 				sample := s.AccountGrants()[0] // apply grants it anew
@@ -122,7 +123,7 @@ func copyOf(state access.State, sample any) (record any, ok bool) {
 			}
 		}
 	}
-	return record, ok
+	return stored, ok
 }
 
 // compareFields checks each kept field in every sample that has a copy. At least one of them must have a value there.
@@ -258,8 +259,8 @@ func (r *roundTrips) checkNoSecrets(t *testing.T, output string) {
 // importDocuments writes exactly the kept fields into the documents. Import refuses unknown and missing ones.
 func (r *roundTrips) importDocuments(t *testing.T) {
 	s := accesstest.NewSamples(t, "imported-", r.now, r.ca)
-	s.Users = slices.DeleteFunc(s.Users, func(u bus.User) bool { return u.Hook != nil || u.Rotates != nil })
-	s.Members = slices.DeleteFunc(s.Members, func(m bus.Membership) bool { return m.Status == bus.Invited })
+	s.Users = slices.DeleteFunc(s.Users, func(u record.User) bool { return u.Hook != nil || u.Rotates != nil })
+	s.Members = slices.DeleteFunc(s.Members, func(m record.Membership) bool { return m.Status == bus.Invited })
 	var lines bytes.Buffer
 	for _, sample := range s.All()[1:] {
 		record := reflect.TypeOf(sample)
@@ -317,9 +318,9 @@ func (r *roundTrips) move(t *testing.T) {
 
 func (r *roundTrips) expiredMember(t *testing.T) {
 	user := r.source.Users[2]
-	hooks := slices.DeleteFunc(slices.Clone(r.source.Users), func(u bus.User) bool { return u.Hook == nil })
+	hooks := slices.DeleteFunc(slices.Clone(r.source.Users), func(u record.User) bool { return u.Hook == nil })
 	r.BulkLoad(func(put team.Put) { // an expiry cannot be set in the past
-		for _, u := range []bus.User{user, hooks[0]} {
+		for _, u := range []record.User{user, hooks[0]} {
 			u.ExpiresAt = &u.CreatedAt
 			put(stream.Users, u.Key.Hex(), u)
 		}

@@ -13,8 +13,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -64,7 +64,7 @@ func checkShortGrantOverRevoke(w team.GrantWorld) {
 	expireGrant(w, "ann", "")
 	w.WaitForRights(team.KeyOfPerson(ann), "refused")
 	cluster.WaitFor(w.T, 2*time.Minute, "the expiry to be recorded", func() error {
-		if u, _, _ := w.View.State().User(ann.Key()); !slices.ContainsFunc(u.AccountGrants(), func(g bus.AccountGrant) bool { return g.EndedAt != nil }) {
+		if u, _, _ := w.View.State().User(ann.Key()); !slices.ContainsFunc(u.AccountGrants(), func(g record.AccountGrant) bool { return g.EndedAt != nil }) {
 			return errors.New("it is not")
 		}
 		return nil

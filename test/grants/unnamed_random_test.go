@@ -15,7 +15,10 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/natsperm"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -269,12 +272,12 @@ func (r *grantingRun) observeAccount(p *team.Person) outlook {
 	user, _, _ := r.CurrentView().State().User(p.Key())
 	result := outlook{}
 	for _, s := range situations() {
-		grants := slices.DeleteFunc(slices.Clone(user.AccountGrants()), func(g bus.AccountGrant) bool { return s.leftGroups && g.IsByGroup() })
+		grants := slices.DeleteFunc(slices.Clone(user.AccountGrants()), func(g record.AccountGrant) bool { return s.leftGroups && g.IsByGroup() })
 		grant, hasGrant := user.WithAccountGrants(grants).GrantFor("shop", time.Now().Add(s.after))
 		for _, a := range accountAbilities {
 			direction, subject, _ := strings.Cut(a, " ")
 			use := bus.SubjectUse{Publish: direction == "publish", Subject: subject}
-			if hasGrant && (a == "connect" || grant.CredentialPermissions().Decide(use).Allowed) {
+			if hasGrant && (a == "connect" || natsperm.Decide(natsperm.ForCredential(grant.AccountAccess.AccountRights), use).Allowed) {
 				result[s] = append(result[s], a)
 			}
 		}
@@ -298,7 +301,7 @@ func (r *grantingRun) observeRoom(p *team.Person) outlook {
 		}
 	}
 
-	read, write := "subscribe "+bus.RoomSubscribe("ops"), "publish "+bus.RoomSubject("ops", p.Key(), "news")
+	read, write := "subscribe "+protocol.RoomSubscribe("ops"), "publish "+protocol.RoomSubject("ops", p.Key(), "news")
 	actual := strings.Join(r.tryAbilities([]ability{read, write}, p.Options(r.CA())...), " ")
 	if actual = strings.NewReplacer(read, "read", write, "write").Replace(actual); actual != strings.Join(result.now(), " ") {
 		r.fatalf("a client can %q, but the record says %q", actual, result.now())

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/team"
@@ -60,7 +61,7 @@ func (w world) checkClusterKeys() {
 	files, _ := filepath.Glob(w.Seed("*"))
 	tried := 0
 	for _, file := range files {
-		if pair, err := bus.ReadSeed(file); err == nil {
+		if pair, err := userfile.ReadSeed(file); err == nil {
 			w.wantRefused(filepath.Base(file), withKey(pair, ""))
 			tried++
 		}

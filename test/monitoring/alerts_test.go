@@ -20,6 +20,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/rescue"
 	"unibus.internal/internal/health/condition"
 	"unibus.internal/internal/natsd/stream"
@@ -191,12 +192,12 @@ func loginTokenExpiring(t *testing.T, m *monitored, _ *prometheus) func() {
 	const day = 24 * time.Hour
 	now := time.Now().UTC().Truncate(time.Millisecond)
 	expiry := now.Add(3 * day)
-	_, token := bus.GenerateLoginToken()
+	_, token := record.GenerateLoginToken()
 	token.CreatedAt, token.CreatedBy, token.ExpiresAt = now.Add(-87*day), "direct", &expiry
-	machine := bus.User{
-		V: bus.UserVersion, Key: team.NewPerson(t, "billing").Key(), Handle: "billing",
+	machine := record.User{
+		V: record.UserVersion, Key: team.NewPerson(t, "billing").Key(), Handle: "billing",
 		Role: bus.Member, Status: bus.Active, Machine: true, CreatedAt: token.CreatedAt,
-	}.WithLoginTokens([]bus.LoginToken{token})
+	}.WithLoginTokens([]record.LoginToken{token})
 	m.BulkLoad(func(put team.Put) {
 		put(stream.Handles, "billing", dict{"v": 1, "user": machine.Key.Hex(), "handle": "billing"})
 		put(stream.Users, machine.Key.Hex(), machine)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/health/condition"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/fault"
@@ -183,7 +184,7 @@ func (m *monitored) loseRoom(t *testing.T, room bus.RoomID) {
 		}
 		return nil
 	})
-	if _, err := team.ConnectRoomsAccount(t, m.Cluster).Request("$JS.API.STREAM.DELETE."+bus.RoomStream(room), nil, time.Minute); err != nil {
+	if _, err := team.ConnectRoomsAccount(t, m.Cluster).Request("$JS.API.STREAM.DELETE."+protocol.RoomStream(room), nil, time.Minute); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -16,7 +16,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/tier"
@@ -36,7 +36,7 @@ func TestDirectScrapes(t *testing.T) {
 	s := scraped{LocalRunner: cluster.NewLocalRunner(t)}
 	s.run("", "local", "up")
 	s.run("", "account", "add", "shop")
-	roots, err := bus.LoadRootCAs(s.Describe().CA)
+	roots, err := userfile.LoadRootCAs(s.Describe().CA)
 	if err != nil {
 		t.Fatal(err)
 	}

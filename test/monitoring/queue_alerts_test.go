@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/room/history"
 	"unibus.internal/test/team"
@@ -23,7 +24,7 @@ func queueWithOldJob(t *testing.T, m *monitored, _ *prometheus) func() {
 	restore, err := history.BeginRestore(ctx, team.ConnectRoomsAccount(t, m.Cluster), "backlog", bus.Retention{Jobs: true}, extent, m.View.Level())
 	check(err)
 	check(restore.Write(ctx, stream.Record{
-		Key: bus.StoreSubject("backlog", m.Admin.Key(), "jobs"), Revision: 1, At: time.Now().Add(-time.Hour), Value: []byte("old"),
+		Key: protocol.StoreSubject("backlog", m.Admin.Key(), "jobs"), Revision: 1, At: time.Now().Add(-time.Hour), Value: []byte("old"),
 	}))
 	check(restore.Finish(ctx))
 	m.AddRoom("backlog", m.Admin, bus.RoomOptions{Durable: true, Retention: bus.Retention{Jobs: true}})

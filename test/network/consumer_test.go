@@ -13,7 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/team"
@@ -51,13 +51,13 @@ func (w world) checkConsumer(m machine, outsider *cluster.Outsider, front extern
 		t.Fatal(err)
 	}
 	defer nc.Close()
-	js, err := jetstream.NewWithAPIPrefix(nc, bus.JetStreamPrefix(user.Key()))
+	js, err := jetstream.NewWithAPIPrefix(nc, protocol.JetStreamPrefix(user.Key()))
 	if err != nil {
 		t.Fatal(err)
 	}
 	var consumer jetstream.Consumer
 	cluster.WaitReady(t, patience, "a consumer", func() (err error) {
-		consumer, err = js.CreateOrUpdateConsumer(t.Context(), bus.RoomStream("kept"), jetstream.ConsumerConfig{Durable: "outside"})
+		consumer, err = js.CreateOrUpdateConsumer(t.Context(), protocol.RoomStream("kept"), jetstream.ConsumerConfig{Durable: "outside"})
 		return err
 	})
 	message, err := consumer.Next()

@@ -20,8 +20,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nkeys"
 
-	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -129,7 +129,7 @@ func (w world) connectStock(i int, p *team.Person, more ...nats.Option) (nc *nat
 func (w world) testStockClient(t *testing.T) {
 	ann := w.addWriter("ann")
 	nc := w.connectStock(1, ann, nats.Name("stock"), nats.WebSocketConnectionHeaders(http.Header{"X-Forwarded-For": {"192.0.2.7"}}))
-	sub, err := nc.SubscribeSync(bus.RoomSubscribe("chat"))
+	sub, err := nc.SubscribeSync(protocol.RoomSubscribe("chat"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -137,7 +137,7 @@ func (w world) testStockClient(t *testing.T) {
 		nil, []byte("\r\nINFO {\"connect_urls\":[\"x:1\"]}\r\nCONNECT {}\r\n"), bytes.Repeat([]byte("INFO {}\r\n"), 100_000),
 	} {
 		for _, header := range []nats.Header{nil, {"Note": {"a b"}}} {
-			if err := nc.PublishMsg(&nats.Msg{Subject: bus.RoomSubject("chat", ann.Key(), "t"), Header: header, Data: payload}); err != nil {
+			if err := nc.PublishMsg(&nats.Msg{Subject: protocol.RoomSubject("chat", ann.Key(), "t"), Header: header, Data: payload}); err != nil {
 				t.Fatal(err)
 			}
 			if m, err := sub.NextMsg(patience); err != nil || !bytes.Equal(m.Data, payload) || m.Header.Get("Note") != header.Get("Note") {
@@ -182,8 +182,8 @@ func (w world) testOnlyUsers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _ = resp.Body.Close(); resp.Header.Get(bus.NodesHeader) != "" {
-		t.Errorf("an unauthenticated caller learns the addresses of the nodes: %s", resp.Header.Get(bus.NodesHeader))
+	if _ = resp.Body.Close(); resp.Header.Get(protocol.NodesHeader) != "" {
+		t.Errorf("an unauthenticated caller learns the addresses of the nodes: %s", resp.Header.Get(protocol.NodesHeader))
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
@@ -91,7 +92,7 @@ func (c *youngCluster) connect() jetstream.JetStream {
 func (c *youngCluster) recreateUsers() {
 	t := c.T
 	t.Helper()
-	pair, err := bus.ReadSeed(c.Describe().AdminIdentity)
+	pair, err := userfile.ReadSeed(c.Describe().AdminIdentity)
 	team.NoError(t, err)
 	public, err := pair.PublicKey()
 	team.NoError(t, err)

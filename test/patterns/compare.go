@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/wildcard"
+	"unibus.internal/internal/control/natsperm"
 )
 
 // Comparison compares answers with one account of one server.
@@ -102,8 +103,10 @@ func (c *Comparison) compareMessages(t testing.TB, u User, messages []string) {
 // the user receives nothing without a queue group.
 func (c *Comparison) respond(t testing.TB, u User, nc *nats.Conn, replies []string) (responded map[string]bool, isAsked bool) {
 	t.Helper()
-	permissions := u.Rights.CredentialPermissions()
-	i := slices.IndexFunc(subjects, func(subject string) bool { return permissions.Decide(bus.SubjectUse{Subject: subject}).Allowed })
+	permissions := natsperm.ForCredential(u.Rights)
+	i := slices.IndexFunc(subjects, func(subject string) bool {
+		return natsperm.Decide(permissions, bus.SubjectUse{Subject: subject}).Allowed
+	})
 	if i < 0 {
 		return nil, false
 	}
@@ -164,7 +167,7 @@ func (c *Comparison) compareSubscriptions(t testing.TB, u User, uses []bus.Subje
 		c.count("not in a queue", use.Queue != "" && !d.Allowed)
 		c.count("through a queue", d.ThroughQueue != "")
 		if HasStrictWildcards(c.Full) {
-			if oldest := u.Rights.CredentialPermissions().Decide(use); oldest.NewerServersDiffer != (oldest.Allowed != outcomes[use].isAccepted) {
+			if oldest := natsperm.Decide(natsperm.ForCredential(u.Rights), use); oldest.NewerServersDiffer != (oldest.Allowed != outcomes[use].isAccepted) {
 				t.Errorf("%s: subscribe %s %s: before an upgrade, unibus says %+v", u.Rights, use.Subject, use.Queue, oldest)
 			}
 		}

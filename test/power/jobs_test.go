@@ -14,6 +14,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 )
 
@@ -118,10 +119,10 @@ func (w *world) consume(room bus.RoomID, handle func(seq uint64, m jetstream.Msg
 		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
 	nc := must(nats.Connect(w.URLs(w.NATSURL), options...))(t)
 	t.Cleanup(nc.Close)
-	js := must(jetstream.NewWithAPIPrefix(nc, bus.JetStreamPrefix(reader.Key())))(t)
+	js := must(jetstream.NewWithAPIPrefix(nc, protocol.JetStreamPrefix(reader.Key())))(t)
 	var consumer jetstream.Consumer
 	w.mustConfirm(func(ctx context.Context) (err error) {
-		consumer, err = js.CreateOrUpdateConsumer(ctx, bus.RoomStream(room), jetstream.ConsumerConfig{
+		consumer, err = js.CreateOrUpdateConsumer(ctx, protocol.RoomStream(room), jetstream.ConsumerConfig{
 			Durable: "reader", FilterSubject: fmt.Sprintf("store.%s.*.job", room), AckWait: 3 * time.Second,
 		})
 		return err

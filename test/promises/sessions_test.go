@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/natsperm"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/patterns"
 	"unibus.internal/test/tier"
@@ -22,7 +24,7 @@ import (
 type storedMember struct {
 	SSO    bus.SSOSettings
 	Groups []string
-	Own    []bus.AccountGrant
+	Own    []record.AccountGrant
 	At     time.Time
 }
 
@@ -65,16 +67,16 @@ func checkLookups(t *testing.T, members []storedMember, sessions []mintedSession
 	var allowed, withheld int
 	for i, is := range sessions {
 		m := members[i]
-		record, _ := json.Marshal(m)
+		stored, _ := json.Marshal(m)
 		hasLookup := allowsLookup(is.Minted)
-		limits, _ := bus.User{}.WithAccountGrants(m.Own).OwnGrant("shop", m.At)
+		limits, _ := record.User{}.WithAccountGrants(m.Own).OwnGrant("shop", m.At)
 		if !limits.LimitsGroup || !limits.IsValidAt(m.At) || !slices.Contains(is.Minted.Publish.Allow, bus.StreamLookupSubject) {
 			continue
 		}
-		want := allowsLookup(limits.CredentialPermissions()) && allowsLookup(is.Chosen[0].CredentialPermissions())
+		want := allowsLookup(natsperm.ForCredential(limits.AccountAccess.AccountRights)) && allowsLookup(natsperm.ForCredential(is.Chosen[0].AccountRights))
 		switch {
 		case hasLookup != want:
-			t.Fatalf("%s\nthe lookup is allowed: %t", record, hasLookup)
+			t.Fatalf("%s\nthe lookup is allowed: %t", stored, hasLookup)
 		case hasLookup:
 			allowed++
 		default:
@@ -87,7 +89,7 @@ func checkLookups(t *testing.T, members []storedMember, sessions []mintedSession
 }
 
 func allowsLookup(p bus.SubjectPermissions) bool {
-	return p.Decide(bus.SubjectUse{Publish: true, Subject: bus.StreamLookupSubject}).Allowed
+	return natsperm.Decide(p, bus.SubjectUse{Publish: true, Subject: bus.StreamLookupSubject}).Allowed
 }
 
 func (r release) mintSessions(t *testing.T, members []storedMember) (sessions []mintedSession) {
@@ -120,9 +122,9 @@ func randomMember(random patterns.Random) storedMember {
 		m.Groups = append(m.Groups, fmt.Sprint("group-", i))
 		m.SSO.Groups = append(m.SSO.Groups, bus.SSOGroup{Group: m.Groups[i], Accounts: []bus.AccountAccess{given}})
 	}
-	var next *bus.AccountGrant
+	var next *record.AccountGrant
 	for day := random.IntN(4); day > 0; day-- {
-		g := bus.AccountGrant{
+		g := record.AccountGrant{
 			Account: "shop", AccountRights: randomRights(random).For("b"),
 			GrantedBy: "direct", LimitsGroup: random.IntN(4) > 0, Afterwards: next,
 		}
@@ -133,7 +135,7 @@ func randomMember(random patterns.Random) storedMember {
 			g.RevokedBy = "direct"
 		}
 		next = &g
-		m.Own = []bus.AccountGrant{g}
+		m.Own = []record.AccountGrant{g}
 	}
 	return m
 }

@@ -15,6 +15,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -79,7 +80,7 @@ func (b *backupWorld) setUp(t *testing.T) {
 	b.leaver = b.AddUser("leaver")
 	b.Join("jobs", b.leaver, bus.Reader)
 	must(b.stock(b.leaver).CreatePushConsumer(timeout(t), "ROOM_jobs", jetstream.ConsumerConfig{
-		Durable: "pushed", DeliverSubject: bus.InboxPrefix(b.leaver.Key()) + ".pushed",
+		Durable: "pushed", DeliverSubject: protocol.InboxPrefix(b.leaver.Key()) + ".pushed",
 	}))(t)
 
 	// Two users have a forwarder of the same name, and one of them gets a new key while it is stopped.

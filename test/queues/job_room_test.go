@@ -14,6 +14,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -232,7 +233,7 @@ func (w *world) checkOrdinaryRoom(t *testing.T) {
 	_, err = w.SDK(t, w.Admin).SetQueue(timeout(t), "ordinary", "work", bus.DefaultQueueSettings("work"), false /* fromNow */)
 	wantCode(t, "an admin's queue in an ordinary room", err, bus.Invalid, convert)
 	_, err = js.CreateOrUpdateConsumer(timeout(t), "ROOM_ordinary", jetstream.ConsumerConfig{
-		Durable: "shared-work", FilterSubject: bus.StoreTopic("ordinary", "work"),
+		Durable: "shared-work", FilterSubject: protocol.StoreTopic("ordinary", "work"),
 	})
 	if !strings.Contains(fmt.Sprint(err), convert) {
 		t.Errorf("the queue of nats.go in an ordinary room: %v", err)

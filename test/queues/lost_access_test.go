@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -86,7 +87,7 @@ func (w *world) checkForwarderQuota(t *testing.T) {
 			t.Fatalf("a forwarder within the quota is refused: %s", r)
 		}
 	}
-	for n := range bus.ForwardsPerUser - 1 {
+	for n := range record.ForwardsPerUser - 1 {
 		wantSaved(save(eve, n, 0))
 	}
 	eve = w.rotate(eve, eve)

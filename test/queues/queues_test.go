@@ -18,6 +18,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -130,7 +131,7 @@ func (w *world) checkDeadLetters(t *testing.T) {
 	room := w.addRoom("dead", jobRoom)
 	queue := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "jobs", MaxDeliver: 2, AckWait: 3 * time.Second}))(t)
 	triage := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "triage", Topics: []string{bus.DeadLetterTopics("jobs")}}))(t)
-	header := nats.Header{"Unibus-Tenant": {"7"}, bus.DeadLetterReasonHeader: {"forged"}}
+	header := nats.Header{"Unibus-Tenant": {"7"}, protocol.DeadLetterReasonHeader: {"forged"}}
 	seq := must(room.PublishAsync(timeout(t), sdk.OutgoingMessage{Topic: "jobs.x", Data: []byte("term"), Header: header}).Wait(timeout(t)))(t)
 	publish(t, room, "jobs", "nak", "silent", "good")
 	deliveries := make(chan string, 100)
@@ -157,12 +158,12 @@ func (w *world) checkDeadLetters(t *testing.T) {
 	}
 	describe := func(m sdk.Message) string {
 		h := m.Header.Get
-		return strings.Join([]string{h(bus.DeadLetterTopicHeader), h(bus.DeadLetterDeliveriesHeader), h(bus.DeadLetterReasonHeader), h("Unibus-Tenant")}, "|")
+		return strings.Join([]string{h(protocol.DeadLetterTopicHeader), h(protocol.DeadLetterDeliveriesHeader), h(protocol.DeadLetterReasonHeader), h("Unibus-Tenant")}, "|")
 	}
 	for text, want := range map[string]string{
 		"term": "jobs.x|1|terminated: no such??file|7", "nak": "jobs|2|max deliveries|", "silent": "jobs|2|max deliveries|",
 	} {
-		if m := letters[text]; describe(m) != want || m.Header.Get(bus.DeadLetterSenderHeader) != w.owner.Key().NKey() {
+		if m := letters[text]; describe(m) != want || m.Header.Get(protocol.DeadLetterSenderHeader) != w.owner.Key().NKey() {
 			t.Errorf("the dead letter of %s has %v, want %s", text, m.Header, want)
 		}
 	}
@@ -191,7 +192,7 @@ func (w *world) checkDeadLetters(t *testing.T) {
 	publish(t, room, "jobs", strings.Repeat("x", 1<<20-300))
 	large := must(queue.Next(timeout(t)))(t)
 	check(t, large.Term(timeout(t), strings.Repeat("long ", 100)))
-	if m := waitForDeadLetters(t, room, "jobs", "")[""]; m.Header.Get(bus.DeadLetterOmittedHeader) != "payload" {
+	if m := waitForDeadLetters(t, room, "jobs", "")[""]; m.Header.Get(protocol.DeadLetterOmittedHeader) != "payload" {
 		t.Errorf("the dead letter of a large job has %v", m.Header)
 	}
 }
@@ -225,7 +226,7 @@ func (w *world) checkForgedTerminations(t *testing.T) {
 	letters, err := deadLetters(t, room, "jobs")
 	var got []string
 	for _, m := range letters {
-		got = append(got, string(m.Data)+" "+m.Header.Get(bus.DeadLetterReasonHeader))
+		got = append(got, string(m.Data)+" "+m.Header.Get(protocol.DeadLetterReasonHeader))
 	}
 	if want := []string{"bad terminated", "waiting terminated: real"}; err != nil || !slices.Equal(got, want) {
 		t.Errorf("a forged termination has changed the dead letters: got %q, want %q: %v", got, want, err)
@@ -274,7 +275,7 @@ func (w *world) checkExitCodes(t *testing.T) {
 		t.Error("a shell has interpreted a job")
 	}
 	for text, want := range map[string]string{"bad": "exit status 65", "fails": "exit status 3 in delivery 3, the last one"} {
-		if got := letters[text].Header.Get(bus.DeadLetterReasonHeader); got != "terminated: "+want {
+		if got := letters[text].Header.Get(protocol.DeadLetterReasonHeader); got != "terminated: "+want {
 			t.Errorf("the reason for %s is %q, want %q", text, got, want)
 		}
 	}

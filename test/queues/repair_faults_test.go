@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -53,7 +54,7 @@ func (w *world) newRepairScene(t *testing.T, id string, keep bus.Retention) *rep
 func (s *repairScene) waitForCleanup(t *testing.T, keep bus.Retention) {
 	js := s.roomsAccount()
 	cluster.WaitFor(t, time.Minute, "the removal of finished jobs", func() error {
-		stream, err := js.Stream(timeout(t), bus.RoomStream(bus.RoomID(s.id)))
+		stream, err := js.Stream(timeout(t), protocol.RoomStream(bus.RoomID(s.id)))
 		if err == nil && stream.CachedInfo().State.Bytes > uint64(keep.MaxBytes/2) {
 			err = fmt.Errorf("the room has %d bytes", stream.CachedInfo().State.Bytes)
 		}

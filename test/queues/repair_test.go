@@ -15,6 +15,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -108,7 +109,7 @@ func (w *world) checkRefusedRetries(t *testing.T) {
 		fail(t, queue, "")
 	}
 	forged := sdk.OutgoingMessage{Topic: "unibus.dead.work.99", Data: []byte("forged"), Header: nats.Header{
-		bus.DeadLetterTopicHeader: {"work"}, bus.DeadLetterSenderHeader: {w.owner.Key().NKey()},
+		protocol.DeadLetterTopicHeader: {"work"}, protocol.DeadLetterSenderHeader: {w.owner.Key().NKey()},
 	}}
 	writer := w.OpenRoom(t, w.writer, "refused")
 	must(writer.PublishAsync(timeout(t), forged).Wait(timeout(t)))(t)
@@ -185,7 +186,7 @@ func (w *world) checkStockRetries(t *testing.T) {
 	must(js.UpdateConsumer(timeout(t), "ROOM_stock", config))(t)
 	w.run(w.owner, 0, "Retried 1", "queue", "retry", "stock", "work", "--all")
 	m := nextStock(t, consumer)
-	if m.Subject() != bus.StoreSubject("stock", bus.SystemKey(), "unibus.retry.work.1") || m.Headers().Get(bus.DeadLetterTopicHeader) != "work" {
+	if m.Subject() != protocol.StoreSubject("stock", bus.SystemKey(), "unibus.retry.work.1") || m.Headers().Get(protocol.DeadLetterTopicHeader) != "work" {
 		t.Errorf("the retry is %s with %v", m.Subject(), m.Headers())
 	}
 	for _, topics := range [][]string{{"a", "b"}, {"b", "a"}} {

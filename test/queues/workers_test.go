@@ -18,6 +18,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -275,7 +276,7 @@ func (p *pool) checkRedeliveryOfRunningJob(t *testing.T) {
 	p.touch(t, "go")
 	letters := p.wantDrained(t, "slow")
 	p.wantLines(t, "started", "slow,quick")
-	if got := letters["slow"].Header.Get(bus.DeadLetterDeliveriesHeader); got != "2" {
+	if got := letters["slow"].Header.Get(protocol.DeadLetterDeliveriesHeader); got != "2" {
 		t.Errorf("the job was delivered %s times, want 2", got)
 	}
 }
@@ -305,7 +306,7 @@ func (p *pool) checkKeptResults(t *testing.T) {
 			wantCode(t, "a result during a suspension", receive(t, results), bus.Unavailable, "")
 		}
 	})
-	reason := p.wantDrained(t, "bad")["bad"].Header.Get(bus.DeadLetterReasonHeader)
+	reason := p.wantDrained(t, "bad")["bad"].Header.Get(protocol.DeadLetterReasonHeader)
 	if len(started) > 0 || reason != "terminated: kept" {
 		t.Errorf("%d jobs have run again, and the dead letter says %q", len(started), reason)
 	}
@@ -364,7 +365,7 @@ func (p *pool) checkMissingTool(t *testing.T) {
 	check(t, os.WriteFile(filepath.Join(p.dir, "job.sh"), []byte("#!/bin/sh\n$(cat) && echo x >>done\n"), 0o700))
 	p.start("./job.sh", "--retry-delay", "10ms")
 	publish(t, p.room, "jobs", "no-such-tool")
-	reason := p.wantDrained(t, "no-such-tool")["no-such-tool"].Header.Get(bus.DeadLetterReasonHeader)
+	reason := p.wantDrained(t, "no-such-tool")["no-such-tool"].Header.Get(protocol.DeadLetterReasonHeader)
 	if reason != "terminated: exit status 127 in delivery 2, the last one" {
 		t.Errorf("the reason is %q", reason)
 	}

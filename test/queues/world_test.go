@@ -16,6 +16,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -166,7 +167,7 @@ func (w *world) stock(p *team.Person) jetstream.JetStream {
 		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
 	nc := must(nats.Connect(w.URLs(w.NATSURL), options...))(w.T)
 	w.T.Cleanup(nc.Close)
-	return must(jetstream.NewWithAPIPrefix(nc, bus.JetStreamPrefix(p.Key())))(w.T)
+	return must(jetstream.NewWithAPIPrefix(nc, protocol.JetStreamPrefix(p.Key())))(w.T)
 }
 
 // roomsAccount connects with the key of the membership service.

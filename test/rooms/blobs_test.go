@@ -26,6 +26,7 @@ import (
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/natsd/sys"
@@ -354,7 +355,7 @@ func (b *blobWorld) testDamagedFileIsNoticed(t *testing.T) {
 		}
 		return nil
 	})
-	resp, err := get(http.Header{bus.DigestCheckHeader: {bus.DigestCheckClient}})
+	resp, err := get(http.Header{protocol.DigestCheckHeader: {protocol.DigestCheckClient}})
 	if err != nil || len(resp.Body) != len(data) || resp.Header.Get("Repr-Digest") != sig.DigestOf(data).Field() {
 		t.Errorf("a client that compares the digest got %v, want all bytes and the digest of the upload", err)
 	}

@@ -19,6 +19,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/internal/room/history"
@@ -586,7 +587,7 @@ func (c *cursorWorld) testOpenRoomGetsAcksOnceDurable(t *testing.T) {
 		return err
 	})
 	if cluster.Full {
-		s, err := stream.JetStream(c.serviceConn(t)).Stream(timeoutContext(t), bus.RoomStream(id))
+		s, err := stream.JetStream(c.serviceConn(t)).Stream(timeoutContext(t), protocol.RoomStream(id))
 		noError(t, err)
 		var leader int
 		_, err = fmt.Sscanf(s.CachedInfo().Cluster.Leader, "n%d", &leader)

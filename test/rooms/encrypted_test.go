@@ -22,6 +22,7 @@ import (
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/bus/seal"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
@@ -247,7 +248,7 @@ func (w *encryptedWorld) testUnknownEpochFloodBlocksNothing(t *testing.T) {
 			for range 10 {
 				epoch++
 				raw := append(binary.BigEndian.AppendUint64([]byte{1}, epoch), make([]byte, seal.MessageOverhead)...)
-				if err := nc.Publish(bus.RoomSubject("vault", w.bob.Key(), "x"), raw); err != nil {
+				if err := nc.Publish(protocol.RoomSubject("vault", w.bob.Key(), "x"), raw); err != nil {
 					t.Error(err)
 					return
 				}
@@ -425,7 +426,7 @@ func (w *encryptedWorld) testRemovedMemberCannotDecrypt(t *testing.T) {
 	// store.
 	wire := make(chan *nats.Msg, 16)
 	nc := w.ConnectNATS(t, 1, w.carol.Person)
-	if _, err := nc.ChanSubscribe(bus.RoomSubscribe("vault"), wire); err != nil {
+	if _, err := nc.ChanSubscribe(protocol.RoomSubscribe("vault"), wire); err != nil {
 		t.Fatal(err)
 	}
 	noError(t, nc.Flush())

@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -87,12 +88,12 @@ func TestFleetExample(t *testing.T) {
 	w.Must(w.Store.ResumeUser(t.Context(), hosts["web-4"].Key()))
 	web3, db1 := w.ConnectNATS(t, 1, hosts["web-3"]), w.ConnectNATS(t, 1, hosts["db-1"])
 	web3.SetErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}) // the server refuses some of these subjects
-	_, err := web3.Subscribe(bus.RequestTopicSubscribe("fleet", "cmd.all.>"), func(m *nats.Msg) {
+	_, err := web3.Subscribe(protocol.RequestTopicSubscribe("fleet", "cmd.all.>"), func(m *nats.Msg) {
 		as := func(name string) string {
-			subject, _ := bus.ResponseSubject("fleet", hosts[name].Key(), m.Reply)
+			subject, _ := protocol.ResponseSubject("fleet", hosts[name].Key(), m.Reply)
 			return subject
 		}
-		forged := nats.Header{bus.ResponderHeader: {hosts["web-4"].Key().NKey()}}
+		forged := nats.Header{protocol.ResponderHeader: {hosts["web-4"].Key().NKey()}}
 		_ = db1.Publish(as("db-1"), []byte("uninvited"))
 		for _, subject := range []string{as("web-4"), m.Reply} {
 			_ = web3.PublishMsg(&nats.Msg{Subject: subject, Header: forged, Data: []byte("forged")})

@@ -17,6 +17,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/test/cluster"
@@ -199,7 +200,7 @@ func (w *world) roomLeader(t *testing.T, id bus.RoomID) (node int) {
 		}
 		for _, account := range jsz.Accounts {
 			for _, s := range account.Streams {
-				if s.Name == bus.RoomStream(id) {
+				if s.Name == protocol.RoomStream(id) {
 					node, err = strconv.Atoi(strings.TrimPrefix(s.Cluster.Leader, "n"))
 					return err
 				}

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/room/history"
 	"unibus.internal/test/cluster"
@@ -71,7 +72,7 @@ func TestErrorsAtARoomsLimit(t *testing.T) {
 // restoreFullRoomWhilePublishing restores a room that has space for one message, and publishes another as soon as its
 // stream exists. It returns the restore's error.
 func restoreFullRoomWhilePublishing(ctx context.Context, nc *nats.Conn, room bus.RoomID, sender bus.UserKey) error {
-	subject := bus.StoreSubject(room, sender, "text")
+	subject := protocol.StoreSubject(room, sender, "text")
 	extent := stream.Extent{Messages: 1, FirstSeq: 1, LastSeq: 1}
 	restore, err := history.BeginRestore(ctx, nc, room, bus.Retention{MaxBytes: 1 << 20, MaxMessages: 1}, extent, stream.NewestLevel)
 	if err != nil {

@@ -21,6 +21,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
@@ -120,7 +121,7 @@ func (w *world) stockPublishFailsInOtherRooms(t *testing.T) {
 	forger := w.stockClient(t, 1, w.addMember("unstored", "forger", bus.Writer))
 	js, err := jetstream.New(w.stockClient(t, 1, w.Admin))
 	noError(t, err)
-	subject := bus.RoomSubject("unstored", w.Admin.Key(), "a")
+	subject := protocol.RoomSubject("unstored", w.Admin.Key(), "a")
 	if _, err := js.Publish(timeoutContext(t), subject, nil); !errors.Is(err, jetstream.ErrNoStreamResponse) {
 		t.Errorf("a plain room without subscribers: %v", err)
 	}
@@ -427,7 +428,9 @@ func (w *world) busyStateRoomIsRestored(t *testing.T) {
 
 	noError(t, history.Drop(ctx, service, "busy"))
 	nc := w.stockClient(t, 1, w.Admin)
-	send := func() (bus.Recorded, error) { return team.PublishDurable(nc, "busy", w.Admin, "after", "", "x", nil) }
+	send := func() (protocol.Recorded, error) {
+		return team.PublishDurable(nc, "busy", w.Admin, "after", "", "x", nil)
+	}
 	cluster.WaitFor(t, time.Minute, "every node to close the room", func() error {
 		for range 20 {
 			if ack, err := send(); err != nil || !strings.Contains(ack.Detail, "has lost its stored messages") {
@@ -471,7 +474,7 @@ func (w *world) laterValueIsRestored(t *testing.T) {
 	restore, err := history.BeginRestore(ctx, nc, room.ID, room.Retention, extent, stream.Level8)
 	noError(t, err)
 	for i, topic := range []string{"a", "b", "a"} {
-		subject := bus.StoreSubject(room.ID, w.Admin.Key(), topic)
+		subject := protocol.StoreSubject(room.ID, w.Admin.Key(), topic)
 		m := stream.Record{Key: subject, Revision: uint64(2 + 2*i), At: time.Now(), Value: []byte("x")}
 		noError(t, restore.Write(ctx, m))
 	}

@@ -17,6 +17,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/internal/room/history"
 	"unibus.internal/test/cluster"
@@ -189,7 +190,9 @@ func (r *roomsWorld) testRecreatedStreamKeepsSequence(t *testing.T) {
 	if err := history.Drop(t.Context(), service, "anew"); err != nil {
 		t.Fatal(err)
 	}
-	ack := func() (bus.Recorded, error) { return team.PublishDurable(alice, "anew", r.Alice, "x", "", "3", nil) }
+	ack := func() (protocol.Recorded, error) {
+		return team.PublishDurable(alice, "anew", r.Alice, "x", "", "3", nil)
+	}
 	cluster.WaitFor(t, 30*time.Second, "the loss to be noticed", func() error {
 		if now, err := ack(); err != nil || !strings.Contains(now.Detail, "has lost its stored messages") {
 			return fmt.Errorf("%+v %w", now, err)

@@ -18,6 +18,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/line"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 )
@@ -52,7 +53,7 @@ func (w *world) openPublishStream(t *testing.T, node int, p *team.Person) *publi
 }
 
 // publish returns the first answer to a message that is not "try again".
-func (s *publishStream) publish(t *testing.T, room bus.RoomID, header map[string][]string, data []byte) (ack bus.Recorded) {
+func (s *publishStream) publish(t *testing.T, room bus.RoomID, header map[string][]string, data []byte) (ack protocol.Recorded) {
 	t.Helper()
 	cluster.WaitFor(t, time.Minute, "a final answer", func() error {
 		s.id++

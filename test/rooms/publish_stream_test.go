@@ -17,6 +17,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/test/cluster"
@@ -147,8 +148,8 @@ func (r *roomsWorld) testPublishStreamsKeepOrderAndAccess(t *testing.T) {
 	count := func() (n uint64) {
 		t.Helper()
 		cluster.WaitFor(t, 10*time.Second, "the room to be counted", func() error {
-			subject := bus.StoreSubject("lined", gone.Key(), "n")
-			s, err := js.Stream(t.Context(), bus.RoomStream("lined"))
+			subject := protocol.StoreSubject("lined", gone.Key(), "n")
+			s, err := js.Stream(t.Context(), protocol.RoomStream("lined"))
 			if err != nil {
 				return err
 			}

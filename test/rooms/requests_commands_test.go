@@ -14,6 +14,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 )
@@ -147,7 +148,7 @@ func (w *world) pipeRequestsAndResponds(t *testing.T) {
 	pipe.waitForLine(`{"sent":2,"room":"piped","code":"unavailable"`, "no responders")
 
 	publishFlushed(t, r.responderNC, &nats.Msg{
-		Subject: bus.RequestSubject(r.id, r.responder.Key(), "to-pipe"), Reply: responses.Subject, Data: []byte("ping"),
+		Subject: protocol.RequestSubject(r.id, r.responder.Key(), "to-pipe"), Reply: responses.Subject, Data: []byte("ping"),
 	})
 	pipe.waitForLine(`"handle":"piped-responder"`, `"text":"ping","request":1}`)
 	pipe.send(`{"reply_to":1,"text":"pong"}`)

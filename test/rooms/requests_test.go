@@ -15,6 +15,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -161,9 +162,9 @@ func stockRequestEventually(t *testing.T, nc *nats.Conn, m *nats.Msg) (response 
 // nats.go, a micro service and the SDK respond to each other across nodes. The room neither shows nor stores any of it.
 func (w *world) clientsRespondToEachOther(t *testing.T, id bus.RoomID, durable bool) {
 	r := w.newRequestRoom(t, id, bus.RoomOptions{Durable: durable})
-	messages := bus.RoomSubscribe(id)
+	messages := protocol.RoomSubscribe(id)
 	if durable {
-		messages = bus.FeedSubscribe(id)
+		messages = protocol.FeedSubscribe(id)
 	}
 	watcher := subscribeFlushed(t, r.responderNC, messages)
 	serviceNC := w.stockClient(t, 2, r.responder)
@@ -259,7 +260,7 @@ func (w *world) queueGroupSharesRequests(t *testing.T) {
 // that it could take for a success, unless it asks for errors.
 func (w *world) noRespondersFailFast(t *testing.T) {
 	r := w.newRequestRoom(t, "silent", bus.RoomOptions{})
-	subscribeFlushed(t, r.responderNC, bus.RoomSubscribe(r.id))
+	subscribeFlushed(t, r.responderNC, protocol.RoomSubscribe(r.id))
 	room := w.OpenRoom(t, r.requester, r.id)
 	_, err := room.RequestOne(timeoutContext(t), "ping", nil)
 	if !errors.Is(err, sdk.ErrNoResponders) || bus.CodeOf(err) != bus.Unavailable {
@@ -322,7 +323,7 @@ func (r *requestRoom) addOutsiders(t *testing.T) (all []outsider) {
 // No subject takes a request of a reader or a non-member to the responders.
 func (w *world) outsidersCannotRequest(t *testing.T) {
 	r := w.newRequestRoom(t, "closed", bus.RoomOptions{Durable: true})
-	requests := subscribeFlushed(t, r.responderNC, bus.RequestSubscribe(r.id))
+	requests := subscribeFlushed(t, r.responderNC, protocol.RequestSubscribe(r.id))
 	outsiders := r.addOutsiders(t)
 	for _, o := range outsiders {
 		for _, prefix := range []string{"ask", "asked", "asking." + w.Node(1)} {
@@ -357,7 +358,7 @@ func (w *world) outsidersCannotRequest(t *testing.T) {
 func (w *world) outsidersCannotSubscribe(t *testing.T) {
 	r := w.newRequestRoom(t, "private", bus.RoomOptions{})
 	outsiders := r.addOutsiders(t)
-	responses := []string{">", "reply.>", "reply.private.>", "asking.>", "asked.>", bus.InboxSubscribe(r.requester.Key())}
+	responses := []string{">", "reply.>", "reply.private.>", "asking.>", "asked.>", protocol.InboxSubscribe(r.requester.Key())}
 	for _, o := range outsiders {
 		for _, subject := range append([]string{"ask.private.>", "ask.>", "ask.*.*.ping", "*.private.>"}, responses...) {
 			if joinsQueue(t, o.nc, subject, "") || joinsQueue(t, o.nc, subject, "pool") {
@@ -404,9 +405,9 @@ func (w *world) foreignReplySubjectsAreIgnored(t *testing.T) {
 	own := r.requester.Key()
 	other := r.responder.Key()
 	for _, reply := range []string{
-		"", "_INBOX.x", r.responderNC.NewInbox(), bus.InboxPrefix(own) + "x.y", bus.InboxPrefix(own) + ".*",
-		bus.RoomSubject(r.id, other, "run"), bus.StoreSubject(r.id, other, "run"), bus.NoticeSubject(other, bus.NoticeRevoked),
-		bus.RequestSubject(r.id, other, "run"), "reply.steered._answer.n1.x",
+		"", "_INBOX.x", r.responderNC.NewInbox(), protocol.InboxPrefix(own) + "x.y", protocol.InboxPrefix(own) + ".*",
+		protocol.RoomSubject(r.id, other, "run"), protocol.StoreSubject(r.id, other, "run"), protocol.NoticeSubject(other, protocol.NoticeRevoked),
+		protocol.RequestSubject(r.id, other, "run"), "reply.steered._answer.n1.x",
 	} {
 		publishFlushed(t, r.requesterNC, &nats.Msg{Subject: r.subject("ping"), Reply: reply, Data: []byte(reply)})
 	}
@@ -531,7 +532,7 @@ func (w *world) scatterGather(t *testing.T) {
 		}
 		_, err := nc.Subscribe(r.pattern("uptime"), func(m *nats.Msg) { _ = nc.Publish(strings.Replace(m.Reply, "fleet", name, 1), nil) })
 		noError(t, err)
-		subscribeFlushed(t, nc, bus.RoomSubscribe(r.id))
+		subscribeFlushed(t, nc, protocol.RoomSubscribe(r.id))
 		conns[i] = nc
 	}
 	room := w.OpenRoom(t, r.requester, r.id)

@@ -16,6 +16,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/room/history"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
@@ -202,9 +203,9 @@ func (r *restoredWorld) checkNATSClient(t *testing.T, id bus.RoomID, first uint6
 	p := r.AddUser("stock-client")
 	r.Join(id, p, bus.Reader)
 	nc := r.ConnectNATS(t, 1, p)
-	js, err := jetstream.NewWithAPIPrefix(nc, bus.JetStreamPrefix(p.Key()))
+	js, err := jetstream.NewWithAPIPrefix(nc, protocol.JetStreamPrefix(p.Key()))
 	noError(t, err)
-	consumer, err := js.CreateConsumer(timeoutContext(t), bus.RoomStream(id), jetstream.ConsumerConfig{Durable: "all"})
+	consumer, err := js.CreateConsumer(timeoutContext(t), protocol.RoomStream(id), jetstream.ConsumerConfig{Durable: "all"})
 	noError(t, err)
 	if pending := consumer.CachedInfo().NumPending; pending != 6 {
 		t.Errorf("a consumer has %d pending messages, want 6", pending)
@@ -218,7 +219,7 @@ func (r *restoredWorld) checkNATSClient(t *testing.T, id bus.RoomID, first uint6
 		noError(t, m.DoubleAck(timeoutContext(t)))
 	}
 
-	s, err := js.Stream(timeoutContext(t), bus.RoomStream(id))
+	s, err := js.Stream(timeoutContext(t), protocol.RoomStream(id))
 	noError(t, err)
 	if _, err := s.Info(timeoutContext(t), jetstream.WithDeletedDetails(true)); err == nil || !strings.Contains(err.Error(), "too many") {
 		t.Errorf("listing the deleted messages: %v", err)
@@ -348,7 +349,7 @@ func (r *restoredWorld) testEveryNewStreamStartsHigher(t *testing.T) {
 	}{
 		{"a restore", func() { r.restore(t, "first", "--room", id) }, []string{"oldest;"}},
 		{"the same backup again", func() { r.restore(t, "first", "--room", id) }, []string{"oldest;"}},
-		{"a repair", func() { r.run(t, "--direct", "cluster", "repair", bus.RoomStream(id), "--empty", "--yes") }, nil},
+		{"a repair", func() { r.run(t, "--direct", "cluster", "repair", protocol.RoomStream(id), "--empty", "--yes") }, nil},
 		{"a backup of the restored room", func() { r.restore(t, "a restore", "--room", id) }, []string{"oldest;", "a restore"}},
 		{"a backup of the repaired room", func() { r.restore(t, "a repair", "--room", id) }, []string{"a repair"}},
 	} {

@@ -16,6 +16,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/openapi"
 	"unibus.internal/test/team"
@@ -106,7 +107,7 @@ func (r *roomsWorld) testForeignHeadersAreDropped(t *testing.T) {
 	alice := r.ConnectNATS(t, 1, r.Alice)
 	mallory := r.ConnectNATS(t, 2, r.mallory)
 	bob := r.ConnectNATS(t, 3, r.Bob)
-	feed, err := bob.SubscribeSync(bus.FeedSubscribe("log"))
+	feed, err := bob.SubscribeSync(protocol.FeedSubscribe("log"))
 	if err == nil {
 		err = bob.Flush()
 	}
@@ -146,7 +147,7 @@ func (r *roomsWorld) testForeignHeadersAreDropped(t *testing.T) {
 		if err != nil {
 			t.Fatalf("the feed ends before %d: %v", seq, err)
 		}
-		if m.Subject == bus.StreamHeadSubject("log") {
+		if m.Subject == protocol.StreamHeadSubject("log") {
 			continue
 		}
 		for name, values := range m.Header {
@@ -171,8 +172,8 @@ func (r *roomsWorld) testRecorderRepliesOnlyToOwnInbox(t *testing.T) {
 	var mu sync.Mutex
 	var received []string
 	for _, subject := range []string{
-		bus.InboxSubscribe(r.Alice.Key()), bus.NoticeSubscribe(r.Alice.Key()),
-		bus.FeedSubscribe("other"), bus.FeedSubscribe("log"),
+		protocol.InboxSubscribe(r.Alice.Key()), protocol.NoticeSubscribe(r.Alice.Key()),
+		protocol.FeedSubscribe("other"), protocol.FeedSubscribe("log"),
 	} {
 		if _, err := alice.Subscribe(subject, func(m *nats.Msg) {
 			mu.Lock()
@@ -187,9 +188,9 @@ func (r *roomsWorld) testRecorderRepliesOnlyToOwnInbox(t *testing.T) {
 	own := "room.log." + r.mallory.Key().NKey() + ".sent"
 	elsewhere := []string{
 		"room.other." + r.Alice.Key().NKey() + ".x", "room.log." + r.Alice.Key().NKey() + ".x", "store.other." + r.Alice.Key().NKey() + ".x", "store.log." + r.Alice.Key().NKey() + ".x",
-		"feed.other." + r.Alice.Key().NKey() + ".x", "feed.log." + r.Alice.Key().NKey() + ".x", "feed.log._tip", bus.InboxPrefix(r.Alice.Key()) + ".x", bus.NoticeSubject(r.Alice.Key(), bus.NoticeRemoved),
+		"feed.other." + r.Alice.Key().NKey() + ".x", "feed.log." + r.Alice.Key().NKey() + ".x", "feed.log._tip", protocol.InboxPrefix(r.Alice.Key()) + ".x", protocol.NoticeSubject(r.Alice.Key(), protocol.NoticeRemoved),
 		"_INBOX_membership.x",
-		bus.InboxPrefix(r.mallory.Key()) + ".>", bus.InboxPrefix(r.mallory.Key()), bus.InboxPrefix(r.mallory.Key()) + "x.y",
+		protocol.InboxPrefix(r.mallory.Key()) + ".>", protocol.InboxPrefix(r.mallory.Key()), protocol.InboxPrefix(r.mallory.Key()) + "x.y",
 	}
 	for _, reply := range elsewhere {
 		for _, text := range []string{"{}", strings.Repeat("y", 10)} {
@@ -218,11 +219,11 @@ func (r *roomsWorld) testRecorderRepliesOnlyToOwnInbox(t *testing.T) {
 	mu.Lock()
 	defer mu.Unlock()
 	for _, s := range received {
-		if subject, _, _ := strings.Cut(s, " "); subject != "feed.log."+r.mallory.Key().NKey()+".sent" && subject != bus.StreamHeadSubject("log") {
+		if subject, _, _ := strings.Cut(s, " "); subject != "feed.log."+r.mallory.Key().NKey()+".sent" && subject != protocol.StreamHeadSubject("log") {
 			t.Errorf("alice heard %s", s)
 		}
-		if strings.HasPrefix(s, bus.StreamHeadSubject("log")) {
-			var tip bus.StreamHead
+		if strings.HasPrefix(s, protocol.StreamHeadSubject("log")) {
+			var tip protocol.StreamHead
 			if _, data, _ := strings.Cut(s, " "); json.Unmarshal([]byte(data), &tip) != nil || tip.Seq == 0 || tip.Seq > last {
 				t.Errorf("a false tip: %s", s)
 			}
@@ -260,17 +261,17 @@ func (r *roomsWorld) testForeignSubjectsAreDenied(t *testing.T) {
 		}
 	}
 	mallory, bob := r.ConnectNATS(t, 2, r.mallory), r.ConnectNATS(t, 2, r.Bob)
-	for what, ack := range map[string]func() (bus.Recorded, error){
-		"a long token": func() (bus.Recorded, error) {
+	for what, ack := range map[string]func() (protocol.Recorded, error){
+		"a long token": func() (protocol.Recorded, error) {
 			return team.PublishDurable(mallory, "log", r.mallory, strings.Repeat("x", 65), "", "x", nil)
 		},
-		"another alphabet": func() (bus.Recorded, error) {
+		"another alphabet": func() (protocol.Recorded, error) {
 			return team.PublishDurable(mallory, "log", r.mallory, "ä", "", "x", nil)
 		},
-		"an id": func() (bus.Recorded, error) {
+		"an id": func() (protocol.Recorded, error) {
 			return team.PublishDurable(mallory, "log", r.mallory, "x", "a b", "x", nil)
 		},
-		"a header": func() (bus.Recorded, error) {
+		"a header": func() (protocol.Recorded, error) {
 			return team.PublishDurable(mallory, "log", r.mallory, "x", "", "x", nats.Header{"Unibus-Long": {strings.Repeat("x", 5000)}})
 		},
 	} {
@@ -517,7 +518,7 @@ func (r *roomsWorld) testRemovedMemberIsNotRecorded(t *testing.T) {
 		}
 		if n == sent {
 			for range 30 { // three recorders need 3 s for them
-				noError(t, leaver.Publish(bus.RoomSubject("log", p.Key(), "flood"), []byte("x")))
+				noError(t, leaver.Publish(protocol.RoomSubject("log", p.Key(), "flood"), []byte("x")))
 			}
 			noError(t, leaver.Flush())
 			sent += 30
@@ -550,7 +551,7 @@ func (r *roomsWorld) testRecorderDrainsOnShutdown(t *testing.T) {
 	noError(t, err)
 	for _, i := range r.Nodes() {
 		for n := range sent {
-			noError(t, alice.PublishRequest(bus.RoomSubject("log", r.Alice.Key(), "drain"), fmt.Sprintf("%s.%d", inbox, n), []byte("x")))
+			noError(t, alice.PublishRequest(protocol.RoomSubject("log", r.Alice.Key(), "drain"), fmt.Sprintf("%s.%d", inbox, n), []byte("x")))
 		}
 		noError(t, alice.Flush())
 		cluster.WaitFor(t, 10*time.Second, "one of them to be answered", func() error {
@@ -565,7 +566,7 @@ func (r *roomsWorld) testRecorderDrainsOnShutdown(t *testing.T) {
 			if err != nil {
 				t.Fatalf("n%d was stopped, and a message is not answered for: %v", i, err)
 			}
-			var ack bus.Recorded
+			var ack protocol.Recorded
 			if err := json.Unmarshal(m.Data, &ack); err != nil || ack.Seq == 0 {
 				t.Errorf("n%d was stopped: %s", i, m.Data)
 			}

@@ -15,6 +15,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -372,7 +373,7 @@ func (w *world) testRemovalKeepsOtherRooms(t *testing.T) {
 	}
 	// This stock client subscribes to the room that the user will lose.
 	raw := exec.Command(cluster.NatsCLI(t), "--server", w.NATSURL(1), "--nkey", p.SeedFile(t), "--tlsca", w.CA(),
-		"--inbox-prefix", bus.InboxPrefix(p.Key()), "sub", "room.r-lost.>")
+		"--inbox-prefix", protocol.InboxPrefix(p.Key()), "sub", "room.r-lost.>")
 	var printed cluster.Buffer
 	raw.Stdout, raw.Stderr = &printed, &printed
 	raw.Env = []string{"XDG_CONFIG_HOME=" + t.TempDir()} // the user who runs the tests may have selected a context that is gone

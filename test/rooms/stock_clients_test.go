@@ -15,6 +15,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
@@ -116,7 +117,7 @@ func (w *world) wantEachStoredOnce(t *testing.T, room bus.RoomID, writer *team.P
 		return err
 	})
 	for i := range count {
-		noError(t, nc.Publish(bus.RoomSubject(room, writer.Key(), "text"), []byte(strconv.Itoa(i))))
+		noError(t, nc.Publish(protocol.RoomSubject(room, writer.Key(), "text"), []byte(strconv.Itoa(i))))
 	}
 	cluster.WaitFor(t, 30*time.Second, "every message to be stored once", func() error {
 		stored, err := w.history(t, room)
@@ -134,7 +135,7 @@ func (w *world) recorderQueueIsClosed(t *testing.T) {
 	w.AddRoom(room, w.Admin, bus.RoomOptions{OpenQueues: true})
 	writer, reader := w.addMember(room, "writer", bus.Writer), w.addMember(room, "reader", bus.Reader)
 	early := w.stockClient(t, 1, reader)
-	if !joinsQueue(t, early, bus.RoomSubscribe(room), "recorder") {
+	if !joinsQueue(t, early, protocol.RoomSubscribe(room), "recorder") {
 		t.Error("a plain room refuses the queue group recorder")
 	}
 	w.mustRun(t, "room", "set", room, "--durable")
@@ -160,10 +161,10 @@ func (w *world) oldRecorderQueueIsClosed(t *testing.T) {
 	writer := w.addMember(room, "writer", bus.Writer)
 	for _, p := range []*team.Person{writer, w.addMember(room, "reader", bus.Reader)} {
 		nc := w.stockClient(t, 2, p)
-		if joinsQueue(t, nc, bus.RoomSubscribe(room), "recorder") {
+		if joinsQueue(t, nc, protocol.RoomSubscribe(room), "recorder") {
 			t.Fatalf("%s has joined the recorders", p.Name)
 		}
-		if !joinsQueue(t, nc, bus.RoomSubscribe(room), "workers") {
+		if !joinsQueue(t, nc, protocol.RoomSubscribe(room), "workers") {
 			t.Errorf("%s cannot join another queue group", p.Name)
 		}
 	}
@@ -176,7 +177,7 @@ func (w *world) restrictedQueues(t *testing.T) {
 	const room, jobs = "jobs", 50
 	w.AddRoom(room, w.Admin, bus.RoomOptions{OpenQueues: true})
 	worker, reader := w.addMember(room, "worker", bus.Writer), w.addMember(room, "reader", bus.Reader)
-	all, own := bus.RoomSubscribe(room), reader.Key().NKey()
+	all, own := protocol.RoomSubscribe(room), reader.Key().NKey()
 	working, before := w.stockClient(t, 1, worker), w.stockClient(t, 2, reader)
 	received, err := working.QueueSubscribeSync("room."+room+".*.job", "workers")
 	noError(t, err)
@@ -199,7 +200,7 @@ func (w *world) restrictedQueues(t *testing.T) {
 		}
 	}
 	for i := range jobs {
-		noError(t, working.Publish(bus.RoomSubject(room, worker.Key(), "job"), []byte(strconv.Itoa(i))))
+		noError(t, working.Publish(protocol.RoomSubject(room, worker.Key(), "job"), []byte(strconv.Itoa(i))))
 		if _, err := received.NextMsg(30 * time.Second); err != nil {
 			t.Fatalf("job %d has not reached the worker: %v", i, err)
 		}
@@ -211,7 +212,7 @@ func (w *world) restrictedQueues(t *testing.T) {
 	}
 
 	w.mustRun(t, "room", "create", "stored-jobs", "--durable")
-	if joinsQueue(t, w.stockClient(t, 3, w.addMember("stored-jobs", "reader", bus.Reader)), bus.FeedSubscribe("stored-jobs"), "workers") {
+	if joinsQueue(t, w.stockClient(t, 3, w.addMember("stored-jobs", "reader", bus.Reader)), protocol.FeedSubscribe("stored-jobs"), "workers") {
 		t.Error("a reader joins the workers of a new durable room")
 	}
 }
@@ -261,14 +262,14 @@ func (w *world) replyStaysInItsRoom(t *testing.T) {
 		func(m sdk.Message) { results <- room.Reply(timeoutContext(t), m, m.Data) })
 	noError(t, err)
 	watcher := w.stockClient(t, 1, w.Admin)
-	elsewhere, err := watcher.SubscribeSync(bus.RoomSubscribe(private))
+	elsewhere, err := watcher.SubscribeSync(protocol.RoomSubscribe(private))
 	noError(t, err)
 	noError(t, watcher.Flush())
 
-	nc, target := w.stockClient(t, 1, requester), bus.RoomSubject(private, responder.Key(), "run")
+	nc, target := w.stockClient(t, 1, requester), protocol.RoomSubject(private, responder.Key(), "run")
 	request := func(id string) (result error) {
 		m := &nats.Msg{
-			Subject: bus.RoomSubject(public, requester.Key(), "ping"), Reply: target, Data: []byte("reboot"),
+			Subject: protocol.RoomSubject(public, requester.Key(), "ping"), Reply: target, Data: []byte("reboot"),
 			Header: nats.Header{"Unibus-Request": {id}},
 		}
 		cluster.WaitReady(t, time.Minute, "the responder", func() error {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/team"
@@ -72,7 +73,7 @@ func wantAdminCLI(t *testing.T, w *team.World, code int, words string, args ...s
 	return r.Stdout
 }
 
-func ssoUser(t *testing.T, w *team.World, handle string) bus.User {
+func ssoUser(t *testing.T, w *team.World, handle string) record.User {
 	t.Helper()
 	err := w.View.Barrier(t.Context())
 	if err != nil {

@@ -16,6 +16,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 )
 
@@ -98,11 +99,11 @@ func (r *Response) Decode(t testing.TB, into any) {
 
 // Code returns the unibus error code in the response, or "" if the response isn't an error.
 func (r *Response) Code() bus.Code {
-	var p bus.Problem
-	if r.Status < 400 || json.Unmarshal(r.Body, &p) != nil || len(p.Type) < len(bus.ProblemType) {
+	var p protocol.Problem
+	if r.Status < 400 || json.Unmarshal(r.Body, &p) != nil || len(p.Type) < len(protocol.ProblemType) {
 		return ""
 	}
-	return bus.Code(p.Type[len(bus.ProblemType):])
+	return bus.Code(p.Type[len(protocol.ProblemType):])
 }
 
 // Change decodes the response to a request that changed something.

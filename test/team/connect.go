@@ -17,6 +17,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 	"unibus.internal/test/wire"
@@ -64,7 +65,7 @@ func (w *World) TryLogin(i int, p *Person) (LoginResult, error) {
 
 	// A suspended user can connect too. Tell them apart by subscribing to a notice subject that only active users may
 	// use.
-	if err == nil && errors.Is(c.Sub(bus.NoticeSubject(p.key, bus.NoticeAdmitted), "", "1"), wire.ErrDenied) {
+	if err == nil && errors.Is(c.Sub(protocol.NoticeSubject(p.key, protocol.NoticeAdmitted), "", "1"), wire.ErrDenied) {
 		return LoginDenied, ErrSuspended
 	}
 
@@ -315,15 +316,15 @@ func (w *World) OpenRoom(t testing.TB, p *Person, id bus.RoomID) *sdk.Room {
 
 // PublishDurable publishes a message to a durable room as p, and returns the acknowledgement that it was stored. id is
 // the message ID, and may be empty.
-func PublishDurable(nc *nats.Conn, room bus.RoomID, p *Person, topic, id, text string, header nats.Header) (bus.Recorded, error) {
-	m := nats.NewMsg(bus.RoomSubject(room, p.key, topic))
+func PublishDurable(nc *nats.Conn, room bus.RoomID, p *Person, topic, id, text string, header nats.Header) (protocol.Recorded, error) {
+	m := nats.NewMsg(protocol.RoomSubject(room, p.key, topic))
 	m.Data = []byte(text)
 	maps.Copy(m.Header, header)
 	if id != "" {
-		m.Header.Set(bus.MessageIDHeader, id)
+		m.Header.Set(protocol.MessageIDHeader, id)
 	}
 
-	var recorded bus.Recorded
+	var recorded protocol.Recorded
 	reply, err := nc.RequestMsg(m, 5*time.Second)
 	if err == nil {
 		err = json.Unmarshal(reply.Data, &recorded)

@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -58,8 +59,8 @@ func (w *World) AddUsers(n int, prefix string, room bus.RoomID) []*Person {
 			p := NewPerson(w.T, fmt.Sprintf("%s-%d", prefix, i))
 			people[i] = p
 			put(stream.Handles, p.Name, map[string]any{"v": 1, "user": p.key.Hex(), "handle": p.Name})
-			put(stream.Users, p.key.Hex(), bus.User{
-				V: bus.UserVersion, Key: p.key, Handle: bus.Handle(p.Name),
+			put(stream.Users, p.key.Hex(), record.User{
+				V: record.UserVersion, Key: p.key, Handle: bus.Handle(p.Name),
 				Role: bus.Member, Status: bus.Active, CreatedAt: now,
 			})
 			if room != "" {
@@ -102,5 +103,5 @@ func (w *World) AddRooms(n int, prefix string, owner *Person) {
 // putMembership stores the record that gives p a role in a room.
 func putMembership(put Put, room bus.RoomID, p *Person, role bus.RoomRole, at time.Time) {
 	put(stream.Members, string(room)+"."+p.key.Hex(),
-		bus.Membership{V: bus.MembershipVersion, Room: room, User: p.key, Role: role, Status: bus.Present, AddedAt: at})
+		record.Membership{V: record.MembershipVersion, Room: room, User: p.key, Role: role, Status: bus.Present, AddedAt: at})
 }

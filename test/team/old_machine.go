@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -15,20 +16,20 @@ func (w *World) AddOldMachine(name string, account bus.AppAccount, remaining tim
 	expiresAt := time.Now().UTC().Truncate(time.Second).Add(remaining)
 	createdAt := expiresAt.Add(-bus.DefaultLoginTokenTTL)
 
-	secret, token := bus.GenerateLoginToken()
+	secret, token := record.GenerateLoginToken()
 	token.Account = account
 	token.CreatedAt, token.CreatedBy = createdAt, "direct"
 	token.ExpiresAt = &expiresAt
 
-	grant := bus.AccountGrant{
+	grant := record.AccountGrant{
 		GrantedAt: createdAt, GrantedBy: "direct",
 		Account: account,
 		Mode:    bus.AccountFull,
 	}
-	machine := bus.User{
-		V: bus.UserVersion, Key: NewPerson(w.T, name).Key(), Handle: bus.Handle(name),
+	machine := record.User{
+		V: record.UserVersion, Key: NewPerson(w.T, name).Key(), Handle: bus.Handle(name),
 		Role: bus.Member, Status: bus.Active, Machine: true, CreatedAt: createdAt,
-	}.WithAccountGrants([]bus.AccountGrant{grant}).WithLoginTokens([]bus.LoginToken{token})
+	}.WithAccountGrants([]record.AccountGrant{grant}).WithLoginTokens([]record.LoginToken{token})
 
 	w.BulkLoad(func(put Put) {
 		put(stream.Handles, name, map[string]any{"v": 1, "user": machine.Key.Hex(), "handle": name})

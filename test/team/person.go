@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/seal"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // Person is a test user with a key pair. It is a sig.Signer.
@@ -76,7 +77,7 @@ func (p *Person) writeSeed(t testing.TB, path string) {
 // is the path of the CA certificate.
 func (p *Person) Options(ca string) []nats.Option {
 	return []nats.Option{
-		nats.RootCAs(ca), nats.Nkey(p.key.NKey(), p.Pair.Sign), nats.CustomInboxPrefix(bus.InboxPrefix(p.key)), nats.Name(p.Name),
+		nats.RootCAs(ca), nats.Nkey(p.key.NKey(), p.Pair.Sign), nats.CustomInboxPrefix(protocol.InboxPrefix(p.key)), nats.Name(p.Name),
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 )
 
@@ -22,15 +23,15 @@ func AddUnprotectedQueue(t testing.TB, c *cluster.Cluster, room bus.RoomID, cfg 
 		cfg.Topics = []string{cfg.Name, cfg.Name + ".>"}
 	}
 	consumer := jetstream.ConsumerConfig{
-		Durable: string(room) + "~" + bus.SharedConsumerPrefix + cfg.Name, AckPolicy: jetstream.AckExplicitPolicy,
+		Durable: string(room) + "~" + protocol.SharedConsumerPrefix + cfg.Name, AckPolicy: jetstream.AckExplicitPolicy,
 		MaxDeliver: cmp.Or(cfg.MaxDeliver, 5), AckWait: cmp.Or(cfg.AckWait, 30*time.Second), MaxAckPending: cmp.Or(cfg.MaxAckPending, 1000),
 	}
 	for _, topic := range cfg.Topics {
-		consumer.FilterSubjects = append(consumer.FilterSubjects, bus.StoreTopic(room, topic))
+		consumer.FilterSubjects = append(consumer.FilterSubjects, protocol.StoreTopic(room, topic))
 	}
-	retries := bus.RetryTopics(cfg.Name)
+	retries := protocol.RetryTopics(cfg.Name)
 	if !slices.ContainsFunc(cfg.Topics, func(topic string) bool { return sdk.TopicMatches(topic, retries) }) { // filters must not overlap
-		consumer.FilterSubjects = append(consumer.FilterSubjects, bus.StoreSubject(room, bus.SystemKey(), retries))
+		consumer.FilterSubjects = append(consumer.FilterSubjects, protocol.StoreSubject(room, bus.SystemKey(), retries))
 	}
 
 	nc := ConnectRoomsAccount(t, c)
@@ -42,7 +43,7 @@ func AddUnprotectedQueue(t testing.TB, c *cluster.Cluster, room bus.RoomID, cfg 
 	cluster.WaitReady(t, time.Minute, "queue "+cfg.Name, func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
-		_, err := js.CreateConsumer(ctx, bus.RoomStream(room), consumer)
+		_, err := js.CreateConsumer(ctx, protocol.RoomStream(room), consumer)
 		return err
 	})
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
@@ -145,7 +146,7 @@ func (w *World) WaitForReplicas(t testing.TB, room bus.RoomID, messages uint64) 
 			return err
 		}
 		for _, i := range w.Nodes() {
-			if n := replicas[w.Node(i)][bus.RoomStream(room)].Messages; n != messages {
+			if n := replicas[w.Node(i)][protocol.RoomStream(room)].Messages; n != messages {
 				return fmt.Errorf("%s has %d", w.Node(i), n)
 			}
 		}

@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/browser"
 	"unibus.internal/test/cluster"
@@ -111,8 +112,8 @@ func (u *uiSuite) addStaff(t *testing.T, n int) {
 		for i := range n {
 			p := team.NewPerson(t, staffName(i))
 			put(stream.Handles, p.Name, dict{"v": 1, "user": p.Key().Hex(), "handle": p.Name})
-			put(stream.Users, p.Key().Hex(), bus.User{
-				V: bus.UserVersion, Key: p.Key(), Handle: bus.Handle(p.Name), Role: bus.Member, Status: bus.Active,
+			put(stream.Users, p.Key().Hex(), record.User{
+				V: record.UserVersion, Key: p.Key(), Handle: bus.Handle(p.Name), Role: bus.Member, Status: bus.Active,
 				CreatedAt: time.Now().UTC().Truncate(time.Millisecond),
 			})
 		}

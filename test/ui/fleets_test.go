@@ -10,6 +10,8 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/browser"
 	"unibus.internal/test/cluster"
@@ -24,10 +26,10 @@ func (u *uiSuite) addHosts(t *testing.T, n int) {
 		for i := range n {
 			p := team.NewPerson(t, fmt.Sprint("host-", i))
 			put(stream.Handles, p.Name, dict{"v": 1, "user": p.Key().Hex(), "handle": p.Name})
-			put(stream.Users, p.Key().Hex(), bus.User{
-				V: bus.UserVersion, Key: p.Key(), Handle: bus.Handle(p.Name), Role: bus.Member, Status: bus.Active, Machine: true,
+			put(stream.Users, p.Key().Hex(), record.User{
+				V: record.UserVersion, Key: p.Key(), Handle: bus.Handle(p.Name), Role: bus.Member, Status: bus.Active, Machine: true,
 				CreatedAt:  time.Now().UTC().Truncate(time.Millisecond),
-				Enrollment: &bus.Enrollment{Invite: "9f86d081884c7d65", Handle: bus.Handle(p.Name)},
+				Enrollment: &record.Enrollment{Invite: "9f86d081884c7d65", Handle: bus.Handle(p.Name)},
 			})
 		}
 	})
@@ -82,7 +84,7 @@ func TestUIFleets(t *testing.T) {
 
 	f.Connect(t, f.bob, func(c *sdk.DialConfig) { c.Name = markup })
 	for range 3 {
-		noFailure(t, nc.Publish(bus.RoomSubject("fleet", hosts[0].Key(), "status.web-1"), []byte("ok")))
+		noFailure(t, nc.Publish(protocol.RoomSubject("fleet", hosts[0].Key(), "status.web-1"), []byte("ok")))
 	}
 	noFailure(t, nc.Flush())
 	c.visit("connections", "web-1")

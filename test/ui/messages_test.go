@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )
@@ -70,7 +71,7 @@ func TestUIMessagesByTopic(t *testing.T) {
 
 	// Nothing checks what a NATS client sends to a plain room.
 	c.visit("rooms/live/topics", "The room stores nothing.")
-	raw := &nats.Msg{Subject: bus.RoomSubject("live", f.alice.Key(), "<b>x</b>"), Header: nats.Header{"X-Note": {markup}}, Data: []byte{0xff, 0}}
+	raw := &nats.Msg{Subject: protocol.RoomSubject("live", f.alice.Key(), "<b>x</b>"), Header: nats.Header{"X-Note": {markup}}, Data: []byte{0xff, 0}}
 	noFailure(t, f.ConnectNATS(t, 1, f.alice).PublishMsg(raw))
 	c.wantTexts(topics+", .payload summary", "-b-x--b-", "2 B of binary data")
 	c.click(".payload summary")
@@ -127,10 +128,10 @@ func TestUIRates(t *testing.T) {
 	for node := range 2 { // programs that have ended before anybody counts
 		nc := f.ConnectNATS(t, node+1, f.alice)
 		for range 150 {
-			noFailure(t, nc.Publish(bus.RoomSubject("live", f.alice.Key(), "tick"), nil))
+			noFailure(t, nc.Publish(protocol.RoomSubject("live", f.alice.Key(), "tick"), nil))
 		}
 		for range 60 { // the recorder of any node stores these
-			noFailure(t, nc.Publish(bus.RoomSubject("orders", f.alice.Key(), "note"), nil))
+			noFailure(t, nc.Publish(protocol.RoomSubject("orders", f.alice.Key(), "note"), nil))
 		}
 		noFailure(t, nc.Flush())
 		nc.Close()

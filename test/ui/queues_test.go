@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/browser"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
@@ -121,10 +122,10 @@ func TestUIQueues(t *testing.T) {
 	publishMany(t, room, "resize", `{"file":"photo-%d.heic","width":1200}`, 2)
 	publishMany(t, room, "resize", markup+"%d", 1)
 	publishMany(t, room, "test", `{"commit":"54d63e2","shard":%d}`, 240)
-	js, err := jetstream.NewWithAPIPrefix(f.ConnectNATS(t, 1, f.bob), bus.JetStreamPrefix(f.bob.Key()))
+	js, err := jetstream.NewWithAPIPrefix(f.ConnectNATS(t, 1, f.bob), protocol.JetStreamPrefix(f.bob.Key()))
 	noFailure(t, err)
-	_, err = js.CreateConsumer(t.Context(), bus.RoomStream("builds"), jetstream.ConsumerConfig{
-		Durable: "billing", FilterSubject: bus.StoreTopic("builds", "test"),
+	_, err = js.CreateConsumer(t.Context(), protocol.RoomStream("builds"), jetstream.ConsumerConfig{
+		Durable: "billing", FilterSubject: protocol.StoreTopic("builds", "test"),
 	})
 	noFailure(t, err)
 
@@ -171,7 +172,7 @@ func TestUIQueues(t *testing.T) {
 	c.wantMarkupAsText(".reason")
 	c.wantMarkupAsText(".payload")
 	c.click(".payload summary")
-	c.see(bus.DeadLetterReasonHeader)
+	c.see(protocol.DeadLetterReasonHeader)
 	f.checkLook(t, page, "dead-letters", 1000)
 
 	his, _ := f.page(t, f.bob)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -95,7 +96,7 @@ func TestApplyWithOlderNodes(t *testing.T) {
 	// The release's services and commands read the result.
 	useRelease(old)
 	restartNodes(w.World, new(atomic.Int64), 1)
-	team.NoError(t, w.ConnectRaw(1, people["dan"]).Pub(bus.RoomSubject("ops", people["dan"].Key(), "news"), "", ""))
+	team.NoError(t, w.ConnectRaw(1, people["dan"]).Pub(protocol.RoomSubject("ops", people["dan"].Key(), "news"), "", ""))
 	w.Want(0, "apply "+file+" --prune=1 --check")
 }
 

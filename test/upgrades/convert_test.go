@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/test/cluster"
@@ -227,7 +228,7 @@ func checkSpaceReleased(t *testing.T, w *team.World) {
 	js := stream.JetStream(team.ConnectRoomsAccount(t, w.Cluster))
 	for _, id := range archivedRooms() {
 		cluster.WaitFor(t, time.Minute, id+" to give back its space", func() error {
-			s, err := js.Stream(t.Context(), bus.RoomStream(bus.RoomID(id)))
+			s, err := js.Stream(t.Context(), protocol.RoomStream(bus.RoomID(id)))
 			if err == nil && s.CachedInfo().Config.MaxBytes > 64<<10 {
 				err = fmt.Errorf("it reserves %d bytes", s.CachedInfo().Config.MaxBytes)
 			}

@@ -15,6 +15,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -291,13 +292,13 @@ func takeJob(t *testing.T, w *team.World, room bus.RoomID, queue string) string 
 	t.Helper()
 	nc := w.ConnectNATS(t, 1, w.Admin)
 	defer nc.Close()
-	js, err := jetstream.NewWithAPIPrefix(nc, bus.JetStreamPrefix(w.Admin.Key()))
+	js, err := jetstream.NewWithAPIPrefix(nc, protocol.JetStreamPrefix(w.Admin.Key()))
 	if err != nil {
 		t.Fatal(err)
 	}
 	var job jetstream.Msg
 	cluster.WaitFor(t, time.Minute, "a job", func() error {
-		consumer, err := js.Consumer(t.Context(), bus.RoomStream(room), "shared-"+queue)
+		consumer, err := js.Consumer(t.Context(), protocol.RoomStream(room), "shared-"+queue)
 		if err == nil {
 			job, err = consumer.Next(jetstream.FetchMaxWait(5 * time.Second))
 		}

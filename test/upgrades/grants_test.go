@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -226,7 +227,7 @@ func (w grantsWorld) canJoinRoomQueue(node int, reader *team.Person) bool {
 	nc := w.connect(node, []nats.Option{team.KeyOfPerson(reader)})
 	defer nc.Close()
 
-	subject := bus.RoomSubject("jobs", w.Admin.Key(), "new")
+	subject := protocol.RoomSubject("jobs", w.Admin.Key(), "new")
 	_, err := nc.QueueSubscribeSync(subject, "workers")
 	return w.isAllowed(nc, subject, err)
 }

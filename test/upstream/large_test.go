@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/room/files"
 	"unibus.internal/internal/room/history"
@@ -58,7 +59,7 @@ func TestLargeResponsesAndSlowRestores(t *testing.T) {
 	var rooms []bus.Room
 	for i := range 30 {
 		id := bus.RoomID(fmt.Sprintf("r%d", i))
-		d, err := json.Marshal(bus.BlobDirectory{V: bus.BlobDirectoryVersion, Room: id, Blobs: []bus.StoredBlob{{Name: bus.BlobName(strings.Repeat("n", 400_000)), Size: 1000}}})
+		d, err := json.Marshal(record.BlobDirectory{V: record.BlobDirectoryVersion, Room: id, Blobs: []record.StoredBlob{{Name: bus.BlobName(strings.Repeat("n", 400_000)), Size: 1000}}})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -25,8 +25,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/sys"
-
 	"unibus.internal/test/cluster"
 )
 
@@ -127,7 +127,7 @@ func TestServersShowTags(t *testing.T) {
 		t.Fatal(err)
 	}
 	member := access.Access{Newest: 4711}
-	for i := range bus.MaxRoomsPerUser {
+	for i := range record.MaxRoomsPerUser {
 		member.Rooms = append(member.Rooms, access.Grant{Room: bus.RoomID(fmt.Sprintf("%032d", i)), Role: bus.Writer, Durable: true})
 	}
 	all := map[string][]string{"member": member.Tags(), "odd": {"Upper Case=\"\\/,é", strings.Repeat("x", 60000), ""}, "untagged": nil}

@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/natsperm"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/patterns"
 	"unibus.internal/test/tier"
@@ -42,7 +43,7 @@ func startWithUsers(t *testing.T, users ...bus.SubjectPermissions) *servers {
 	return s
 }
 
-// With the permissions of a credential, the server publishes and delivers exactly what bus.SubjectPermissions.DecideIn says, and all
+// With the permissions of a credential, the server publishes and delivers exactly what natsperm.DecideIn says, and all
 // that the grant names. Otherwise acl can-i and the tests of access files are wrong.
 func TestServerDoesWhatDecideSays(t *testing.T) {
 	t.Parallel()
@@ -55,14 +56,14 @@ func TestServerDoesWhatDecideSays(t *testing.T) {
 	var permissions []bus.SubjectPermissions
 	for i := range count {
 		rights = append(rights, random.Rights().For("b"))
-		permissions = append(permissions, rights[i].CredentialPermissions())
+		permissions = append(permissions, natsperm.ForCredential(rights[i]))
 	}
 	s := startWithUsers(t, permissions...)
 	c := patterns.Comparison{Full: s.connect(t, 0, "bus", nats.SyncQueueLen(1024))}
 	account := bus.AppAccountInfo{StrictWildcards: patterns.HasStrictWildcards(c.Full)}
 	for i := 0; i < count && !t.Failed(); i++ {
 		connect := func(options ...nats.Option) *nats.Conn { return s.connect(t, 0, fmt.Sprint("u", i), options...) }
-		decide := func(use bus.SubjectUse) bus.SubjectDecision { return permissions[i].DecideIn(account, use) }
+		decide := func(use bus.SubjectUse) bus.SubjectDecision { return natsperm.DecideIn(permissions[i], account, use) }
 		c.Compare(t, patterns.User{Rights: rights[i], Connect: connect, Decide: decide}, random.Uses(rights[i], 12, 24))
 	}
 	c.WantEveryKind(t)
@@ -94,7 +95,7 @@ func (s *servers) listen(t *testing.T, user, filter string) (received func() []s
 func TestDeniesApplyToStoredSubjects(t *testing.T) {
 	t.Parallel()
 	inboxes := bus.AccountRights{Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Allow: []string{"_INBOX.>"}}}
-	s := startWithUsers(t, inboxes.CredentialPermissions(), bus.AccountRights{Mode: bus.AccountSubscribeOnly}.CredentialPermissions())
+	s := startWithUsers(t, natsperm.ForCredential(inboxes), natsperm.ForCredential(bus.AccountRights{Mode: bus.AccountSubscribeOnly}))
 	nc := s.connect(t, 0, "bus")
 	js, _ := jetstream.New(nc)
 	stream, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "S", Subjects: []string{"orders.>", "$KV.b.>"}})
@@ -122,7 +123,7 @@ func TestDeniesApplyToStoredSubjects(t *testing.T) {
 	if got := slices.DeleteFunc(slices.Clone(inAll()), isNoOrder); len(got) < 2 || slices.Contains(inAll(), "$KV.b.key") {
 		t.Errorf("subscribe-only receives %q, want the stored order beside the new one, and no key", inAll())
 	}
-	deliver(bus.BackupInboxPrefix + ".x")
+	deliver(natsperm.BackupInboxPrefix + ".x")
 	if got := inInboxes(); !slices.Contains(got, "$KV.b.key") {
 		t.Errorf("a deny of the deliver subject keeps stored messages back now, and the guide to accounts is outdated: %q", got)
 	}
@@ -136,7 +137,7 @@ func TestReplySubjectsEscapePermissions(t *testing.T) {
 		Mode:    bus.AccountPatterns,
 		Publish: bus.SubjectPatterns{Allow: []string{"orders.>"}, Deny: []string{"$KV.>"}}, Subscribe: bus.SubjectPatterns{Deny: []string{">"}},
 	}
-	s := startWithUsers(t, publisher.CredentialPermissions(), bus.AccountRights{Mode: bus.AccountSubscribeOnly}.CredentialPermissions())
+	s := startWithUsers(t, natsperm.ForCredential(publisher), natsperm.ForCredential(bus.AccountRights{Mode: bus.AccountSubscribeOnly}))
 	js, _ := jetstream.New(s.connect(t, 0, "bus", nats.CustomInboxPrefix("private")))
 	_, err1 := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "ORDERS", Subjects: []string{"orders.>"}})
 	bucket, err2 := js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "b"})

@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/natsperm"
 	"unibus.internal/test/cluster"
 )
 
@@ -31,7 +32,7 @@ func startPresetTrial(t *testing.T, rights ...bus.AccountRights) presetTrial {
 	t.Helper()
 	var permissions []bus.SubjectPermissions
 	for _, r := range rights {
-		permissions = append(permissions, r.CredentialPermissions())
+		permissions = append(permissions, natsperm.ForCredential(r))
 	}
 	p := presetTrial{servers: startWithUsers(t, permissions...), t: t}
 	p.full = p.as("bus")
@@ -203,7 +204,7 @@ func checkFlowControl(t *testing.T) {
 }
 
 func checkAckSubjects(t *testing.T) {
-	worker := presets("consume:ORDERS/worker").CredentialPermissions()
+	worker := natsperm.ForCredential(presets("consume:ORDERS/worker"))
 	p := startPresetTrial(t)
 	_, err := p.full.Publish(t.Context(), "orders.new", nil)
 	p.must(err)
@@ -212,7 +213,7 @@ func checkAckSubjects(t *testing.T) {
 		p.must(err)
 		order, err := consumer.Next()
 		p.must(err)
-		if got := worker.Decide(bus.SubjectUse{Publish: true, Subject: order.Reply()}).Allowed; got != (name == "worker") {
+		if got := natsperm.Decide(worker, bus.SubjectUse{Publish: true, Subject: order.Reply()}).Allowed; got != (name == "worker") {
 			t.Errorf("the ack %s is allowed: %t", order.Reply(), got)
 		}
 	}

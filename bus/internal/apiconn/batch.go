@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/apibody"
+	"unibus.internal/bus/wire/protocol"
 )
 
 const (
@@ -48,7 +49,7 @@ type batch struct {
 	batcher              *Batcher
 	idempotent           bool
 	first                Request // sent as it is if no other request joins the batch
-	requests             []bus.BatchRequest
+	requests             []protocol.BatchRequest
 	size                 int
 	full                 chan struct{}
 	done                 chan struct{}
@@ -119,7 +120,7 @@ func (b *Batcher) addToBatch(ctx context.Context, r Request) (current *batch, in
 		go current.sendWhenReady(ctx)
 	}
 
-	current.requests = append(current.requests, bus.BatchRequest{
+	current.requests = append(current.requests, protocol.BatchRequest{
 		Method: r.Method, Path: r.Path,
 		Body: append([]byte{}, r.Body...),
 	})
@@ -127,7 +128,7 @@ func (b *Batcher) addToBatch(ctx context.Context, r Request) (current *batch, in
 
 	// Close the batch at half the size limit. Each body is smaller than the other half, so the bodies stay within the
 	// limit.
-	if len(current.requests) == bus.MaxBatch || current.size >= maxBatchBytes/2 {
+	if len(current.requests) == protocol.MaxBatch || current.size >= maxBatchBytes/2 {
 		b.pending[r.Idempotent] = nil
 		close(current.full)
 	}
@@ -195,7 +196,7 @@ func (b *batch) send(ctx context.Context) ([]*Response, error) {
 		return slices.Repeat([]*Response{resp}, len(b.requests)), nil
 	}
 
-	decoded, err := Decode[bus.BatchResponses](resp, "a batch")
+	decoded, err := Decode[protocol.BatchResponses](resp, "a batch")
 	if err == nil && len(decoded.Answers) != len(b.requests) {
 		err = bus.E(bus.Internal, "unexpected response to a batch: %d responses to %d requests",
 			len(decoded.Answers), len(b.requests))
@@ -208,7 +209,7 @@ func (b *batch) send(ctx context.Context) ([]*Response, error) {
 	responses := make([]*Response, len(decoded.Answers))
 	b.hasSeparateResponses = true // lets each caller retry its own request: see batcher.send
 	for i, answer := range decoded.Answers {
-		header := http.Header{"Content-Type": {"application/json"}, bus.EffectHeader: {answer.Effect}}
+		header := http.Header{"Content-Type": {"application/json"}, protocol.EffectHeader: {answer.Effect}}
 		if answer.Status >= http.StatusBadRequest {
 			header.Set("Content-Type", "application/problem+json")
 		}

@@ -57,7 +57,7 @@ type Config struct {
 
 	// OnClock is called with how far a node's clock is ahead, after that node has rejected our time.
 	OnClock func(ahead time.Duration)
-	// OnNodes is called with the bus.NodesHeader of each response. It may call setURLs to replace the nodes' URLs.
+	// OnNodes is called with the protocol.NodesHeader of each response. It may call setURLs to replace the nodes' URLs.
 	OnNodes func(header string, setURLs func([]string))
 }
 

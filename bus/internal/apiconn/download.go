@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // Download is the transfer of one file from a node.
@@ -69,7 +70,7 @@ func (d *Download) attempt(ctx context.Context, f *failover) (*Response, error) 
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "cannot make a request for %.200q: %w", d.Path, err)
 	}
-	req.Header.Set(bus.DigestCheckHeader, bus.DigestCheckClient) // download.run checks the digest
+	req.Header.Set(protocol.DigestCheckHeader, protocol.DigestCheckClient) // download.run checks the digest
 
 	// Resume an interrupted download, provided that the file is still the same.
 	if d.received > 0 {

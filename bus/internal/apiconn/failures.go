@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 )
 
 // nodeFailures collects why the attempts of one request got no response.
@@ -30,7 +31,7 @@ func (f *nodeFailures) add(node string, err error) {
 	if errors.As(err, new(*tls.CertificateVerificationError)) {
 		f.badCertificate = bus.E(bus.Unauthenticated, "cannot verify the certificate of %s: %w", node, err).
 			WithHint("unibusctl env shows the CA in use")
-		if explained := bus.CertificateError(node, err); explained != nil {
+		if explained := userfile.CertificateError(node, err); explained != nil {
 			f.badCertificate = explained
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // Response is a node's complete response to a Request.
@@ -50,9 +51,9 @@ func isUnavailableStatus(status int) bool {
 }
 
 // hadNoEffect reports whether the node rejected the request without applying any of it. That is true of every 429
-// response, and of responses that say so in bus.EffectHeader.
+// response, and of responses that say so in protocol.EffectHeader.
 func (r *Response) hadNoEffect() bool {
-	return r.Status == http.StatusTooManyRequests || r.Header.Get(bus.EffectHeader) == bus.EffectNone
+	return r.Status == http.StatusTooManyRequests || r.Header.Get(protocol.EffectHeader) == protocol.EffectNone
 }
 
 // ReadResponse reads an HTTP response, along with the node's time and the time at which the request was signed. It
@@ -93,9 +94,9 @@ func (r *Response) checkIntact() error {
 
 	// Look at the body, because the Content-Type header can be lost together with the status. Most responses are ruled
 	// out without decoding them.
-	var problem bus.Problem
-	isProblem := bytes.Contains(r.Body, []byte(bus.ProblemType)) && json.Unmarshal(r.Body, &problem) == nil &&
-		strings.HasPrefix(problem.Type, bus.ProblemType)
+	var problem protocol.Problem
+	isProblem := bytes.Contains(r.Body, []byte(protocol.ProblemType)) && json.Unmarshal(r.Body, &problem) == nil &&
+		strings.HasPrefix(problem.Type, protocol.ProblemType)
 	if isProblem {
 		return fmt.Errorf("a proxy has changed the status of the response from %d to %d", problem.Status, r.Status)
 	}
@@ -121,11 +122,11 @@ func (r *Response) apiError() error {
 
 	// The node says in a header whether the host name is why it rejected the request.
 	host := strings.TrimPrefix(r.node, "https://")
-	switch r.Header.Get(bus.HostStatusHeader) {
-	case bus.HostUnknown:
+	switch r.Header.Get(protocol.HostStatusHeader) {
+	case protocol.HostUnknown:
 		return bus.E(bus.Unauthenticated, "this API does not answer to the name %s", host).
 			WithHint("connect with a different hostname, or add %s to UNIBUS_AUTHORITIES on every node", host)
-	case bus.HostChanged:
+	case protocol.HostChanged:
 		return bus.E(bus.Unauthenticated, "something before the API has changed the name %s in the Host header", host).
 			WithHint("make the proxy pass on the Host header; nginx: proxy_set_header Host $http_host; Caddy: header_up Host {hostport}")
 	}
@@ -147,12 +148,12 @@ func ErrorOf(status int, header http.Header, body []byte) error {
 	}
 
 	// An error from unibus is a JSON problem document whose type ends with the error code.
-	var problem bus.Problem
+	var problem protocol.Problem
 	contentType, _, _ := strings.Cut(header.Get("Content-Type"), ";")
 	var errorCode string
 	var isFromUnibus bool
 	if contentType == "application/problem+json" && json.Unmarshal(body, &problem) == nil {
-		errorCode, isFromUnibus = strings.CutPrefix(problem.Type, bus.ProblemType)
+		errorCode, isFromUnibus = strings.CutPrefix(problem.Type, protocol.ProblemType)
 	}
 	cause := fmt.Errorf("status %d, request %q", status, problem.RequestID)
 

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/pace"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // Request is one API request. Any node can serve it.
@@ -223,11 +224,11 @@ func (c *Cluster) sendOnce(ctx context.Context, i int, r Request) (_ *Response, 
 	// Learn from the response: the cluster's time, which service process answered, and the nodes' current addresses.
 	c.Clock.record(resp.date, sentAt, c.Now())
 	resp.boundProcessID = boundProcessID
-	if id := resp.Header.Get(bus.ProcessIDHeader); sig.IsProcessID(id) {
+	if id := resp.Header.Get(protocol.ProcessIDHeader); sig.IsProcessID(id) {
 		c.recordProcess(i, id, boundProcessID)
 	}
 	if c.OnNodes != nil {
-		c.OnNodes(resp.Header.Get(bus.NodesHeader), c.setURLs)
+		c.OnNodes(resp.Header.Get(protocol.NodesHeader), c.setURLs)
 	}
 	return resp, connectionCount.Load(), nil
 }

@@ -10,13 +10,14 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // serviceProcess describes the service process that last responded at an address. The client can bind the next
 // request's signature to this process, that is, make it valid for this process only. The cluster then need not store
 // the nonce.
 type serviceProcess struct {
-	id            string    // see bus.ProcessIDHeader; empty: unknown
+	id            string    // see protocol.ProcessIDHeader; empty: unknown
 	acceptedBound int       // consecutive bound requests that the process has accepted
 	sharedUntil   time.Time // signatures are not bound to a process until this time
 }
@@ -80,7 +81,7 @@ func (c *Cluster) newHTTPRequest(ctx context.Context, i int, r Request) (req *ht
 	req.Header.Set("Accept", "application/json, application/problem+json")
 
 	// Tell the node which newer features this client understands.
-	req.Header.Set(bus.FeaturesHeader, bus.TopicsFeature+","+bus.AuditorFeature+","+bus.RightsFeature+","+bus.ReadStreamFeature)
+	req.Header.Set(protocol.FeaturesHeader, protocol.TopicsFeature+","+bus.AuditorFeature+","+bus.RightsFeature+","+bus.ReadStreamFeature)
 	if len(r.Body) > 0 {
 		req.Header.Set("Content-Type", "application/json")
 	}
@@ -110,7 +111,7 @@ func (c *Cluster) Sign(req *http.Request, i int, bodyDigest sig.Digest, boundPro
 	signedAt := c.Now().Add(c.clockOffsets[i])
 	c.mu.Unlock()
 	err = sig.SignStream(req, bodyDigest, c.Identity, signedAt, nonce)
-	req.Header.Set(bus.RequestedHostHeader, req.Host) // lets the node notice if a proxy changes the Host header
+	req.Header.Set(protocol.RequestedHostHeader, req.Host) // lets the node notice if a proxy changes the Host header
 	return err
 }
 

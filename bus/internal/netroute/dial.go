@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 )
 
 const DialTimeout = 1500 * time.Millisecond
@@ -23,7 +23,7 @@ func LoadTLSConfig(base *tls.Config, caFile string) (*tls.Config, error) {
 
 	var err error
 	if caFile != "" {
-		config.RootCAs, err = bus.LoadRootCAs(caFile)
+		config.RootCAs, err = userfile.LoadRootCAs(caFile)
 	}
 	return config, err
 }

@@ -9,8 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"unibus.internal/bus"
 	"unibus.internal/bus/internal/safefile"
+	"unibus.internal/bus/wire/userfile"
 )
 
 const (
@@ -64,7 +64,7 @@ func New(cfg Config) *Routes {
 
 // load adopts the saved routes, unless they are old or cannot be read.
 func (r *Routes) load() {
-	data, err := bus.ReadText(r.File)
+	data, err := userfile.ReadText(r.File)
 	if err != nil {
 		return
 	}

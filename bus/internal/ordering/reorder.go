@@ -27,7 +27,7 @@ const (
 	orderNumberBits  = 62
 )
 
-// Header is the parsed value of bus.OrderHeader, which lets subscribers restore a sender's order. A session is one
+// Header is the parsed value of protocol.OrderHeader, which lets subscribers restore a sender's order. A session is one
 // run of a sender's message numbering. number is the message's number within the session. base is the lowest number
 // that was still unacknowledged when the message was sent.
 type Header struct {
@@ -74,7 +74,7 @@ type Reorderer[M any] struct {
 type Label struct {
 	Sender bus.UserKey
 	Seq    uint64 // the message's sequence number in the room
-	Order  string // the value of bus.OrderHeader; empty if the sender doesn't number its messages
+	Order  string // the value of protocol.OrderHeader; empty if the sender doesn't number its messages
 }
 
 // storedMessage is a message with its sequence number in the room.

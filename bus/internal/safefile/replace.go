@@ -5,13 +5,13 @@ import (
 	"os"
 	"path/filepath"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 )
 
 // Replace atomically replaces the file at path with one that contains data and has mode 0600. A file that is a
 // mount point is overwritten in place instead.
 func Replace(path string, data []byte) error {
-	if isMount, err := bus.OverwriteMount(path, data); isMount {
+	if isMount, err := userfile.OverwriteMount(path, data); isMount {
 		return err
 	}
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // when running as root, the rename could even replace /dev/null

@@ -17,6 +17,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/apiconn"
 	"unibus.internal/bus/internal/netroute"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/bus/wire/userfile"
 )
 
 const (
@@ -48,7 +50,7 @@ func Dial(ctx context.Context, r *netroute.Routes, addresses []string, first int
 	var causes []string
 	for i, err := range errs {
 		target := "wss://" + addresses[(first+i)%len(addresses)]
-		if certErr := bus.CertificateError(target, err); certErr != nil {
+		if certErr := userfile.CertificateError(target, err); certErr != nil {
 			return nil, certErr
 		}
 		causes = append(causes, fmt.Sprintf("%s: %v", target, err))
@@ -71,7 +73,7 @@ func dialWebSocket(ctx context.Context, r *netroute.Routes, address string, conf
 	transport := &http.Transport{
 		DialTLSContext: func(context.Context, string, string) (net.Conn, error) { return recordWriter{tlsConn}, nil },
 	}
-	target := "wss://" + strings.TrimSuffix(address, ":443") + bus.WebSocketPath
+	target := "wss://" + strings.TrimSuffix(address, ":443") + protocol.WebSocketPath
 	ws, resp, err := websocket.Dial(ctx, target, &websocket.DialOptions{ //nolint:bodyclose // the library closes it
 		HTTPClient: &http.Client{Transport: transport, CheckRedirect: apiconn.RefuseRedirect},
 	})

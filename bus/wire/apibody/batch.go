@@ -1,8 +1,8 @@
 package apibody
 
-import "unibus.internal/bus"
+import "unibus.internal/bus/wire/protocol"
 
 // Batch is the body of the route that runs several requests at once.
 type Batch struct {
-	Requests []bus.BatchRequest `json:"requests" maxItems:"64"` // at most bus.MaxBatch
+	Requests []protocol.BatchRequest `json:"requests" maxItems:"64"` // at most protocol.MaxBatch
 }

@@ -25,6 +25,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 const (
@@ -316,7 +317,7 @@ func ReadMessage(frame []byte) (Message, error) {
 // error.
 type Ack struct {
 	ID uint64
-	bus.Recorded
+	protocol.Recorded
 }
 
 func (a Ack) appendTo(b []byte) []byte {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // encodeFrames returns frames as they are sent.
@@ -54,8 +55,8 @@ func TestFrames(t *testing.T) {
 		t.Errorf("after the last frame: %v", err)
 	}
 	answers := []Ack{
-		{7, bus.Recorded{Seq: 42, Duplicate: true, Leader: "n1"}},
-		{8, bus.Recorded{Code: bus.Unavailable, Detail: "try again"}},
+		{7, protocol.Recorded{Seq: 42, Duplicate: true, Leader: "n1"}},
+		{8, protocol.Recorded{Code: bus.Unavailable, Detail: "try again"}},
 	}
 	in = bufio.NewReader(bytes.NewReader(encodeFrames(t, answers[0], answers[1])))
 	for _, want := range answers {
@@ -73,7 +74,7 @@ func TestFrames(t *testing.T) {
 func TestAnOutboxDoesNotWait(t *testing.T) {
 	near, far := net.Pipe()
 	o := NewOutbox(near, 1000)
-	a := Ack{1, bus.Recorded{Code: bus.Invalid, Detail: string(make([]byte, 90))}}
+	a := Ack{1, protocol.Recorded{Code: bus.Invalid, Detail: string(make([]byte, 90))}}
 	began, taken := time.Now(), 0
 	for taken < 1000 && o.Put(a) {
 		taken++
@@ -98,7 +99,7 @@ func TestOversizedFrameIsRejected(t *testing.T) {
 // No input makes a frame reader panic, and every accepted frame survives a round trip.
 func FuzzFrames(f *testing.F) {
 	f.Add(encodeFrames(f, Message{ID: 3, Room: "ops", Topic: "a.b", Header: map[string][]string{"Unibus-A": {"b"}}, Data: []byte("x")}))
-	f.Add(encodeFrames(f, Ack{3, bus.Recorded{Seq: 9, Leader: "n1"}}, Ack{4, bus.Recorded{Code: bus.Forbidden}}))
+	f.Add(encodeFrames(f, Ack{3, protocol.Recorded{Seq: 9, Leader: "n1"}}, Ack{4, protocol.Recorded{Code: bus.Forbidden}}))
 	f.Add([]byte{0, 0, 0, 5, 1, 255, 255, 255, 255})
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		in := bufio.NewReader(bytes.NewReader(raw))

@@ -16,6 +16,7 @@ import (
 	"sync"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 )
 
 // maxInfoSize is the longest accepted INFO line, in bytes: a port that isn't NATS may send anything.
@@ -122,7 +123,7 @@ func CheckTLS(ctx context.Context, server string, tlsConfig *tls.Config) error {
 		return nil
 	}
 
-	if certErr := bus.CertificateError(target, err); certErr != nil {
+	if certErr := userfile.CertificateError(target, err); certErr != nil {
 		return certErr
 	}
 	if ctx.Err() != nil {

@@ -28,7 +28,7 @@ type Login struct {
 	User       string         `json:"user,omitempty"` // nkey; empty if the credential belongs to no user
 	Account    bus.AppAccount `json:"account,omitempty"`
 	Token      string         `json:"token,omitempty"` // the login token's ID
-	Reason     string         `json:"reason"`          // see bus.ConnectionEvent.Explain
+	Reason     string         `json:"reason"`          // see Explain
 	Unverified bool           `json:"unverified,omitempty"`
 }
 

@@ -12,6 +12,8 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
+	"unibus.internal/internal/control/natsperm"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -65,7 +67,7 @@ func Connect(o sys.ConnectOptions, account bus.AppAccount) (*nats.Conn, error) {
 		return key.Sign(nonce)
 	}
 
-	o.Inbox = bus.BackupInboxPrefix
+	o.Inbox = natsperm.BackupInboxPrefix
 	o.Once = true
 
 	// The token tells the auth service which account to log in to.
@@ -77,7 +79,7 @@ func Connect(o sys.ConnectOptions, account bus.AppAccount) (*nats.Conn, error) {
 // Read returns the key with which unibus logs in to application accounts. It is derived from the seed in seedFile (see
 // [Derive]).
 func Read(seedFile string) (nkeys.KeyPair, error) {
-	parent, err := bus.ReadSeed(seedFile)
+	parent, err := userfile.ReadSeed(seedFile)
 	if err != nil {
 		return nil, err
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // This file decides what a request for access to a room grants.
@@ -13,10 +14,10 @@ import (
 type pendingRequest struct {
 	request           bus.AccessRequest
 	room              bus.Room
-	membership        bus.Membership // the requester's membership in the requested room
-	selfApproval      bool           // the requester is also the approver, so only grant_to can approve
-	trustedMembership bus.Membership // the requester's membership in the grant_to room
-	setterExpiry      *time.Time     // the expiry of the user who set grant_to
+	membership        record.Membership // the requester's membership in the requested room
+	selfApproval      bool              // the requester is also the approver, so only grant_to can approve
+	trustedMembership record.Membership // the requester's membership in the grant_to room
+	setterExpiry      *time.Time        // the expiry of the user who set grant_to
 }
 
 // maxGrant returns the most that approving a user's request for temporary access to a room can give them: the requested
@@ -34,8 +35,8 @@ func (p pendingRequest) maxGrant(now time.Time) (grant bus.MemberGrant, trustedR
 
 	switch {
 	case alreadyDecided,
-		request.At.IsZero(),                         // there is no request
-		now.Sub(request.At) >= bus.AccessRequestTTL, // it has expired
+		request.At.IsZero(),                            // there is no request
+		now.Sub(request.At) >= record.AccessRequestTTL, // it has expired
 		p.room.Status != bus.RoomActive,
 		request.At.Before(p.room.CreatedAt): // it is older than the room
 		return grant, "", errNoPendingRequest
@@ -78,7 +79,7 @@ func GrantForRequest(s State, id bus.RoomID, requester, approver bus.UserKey) (g
 // qualifiesForAutoApproval reports whether trusted, a membership in the room named by Room.GrantTo, entitles its user to automatic
 // approval of an access request. The membership must predate the request, and must not itself depend on a third room.
 // It must also have had all topics since then.
-func qualifiesForAutoApproval(trusted bus.Membership, requestedAt time.Time) bool {
+func qualifiesForAutoApproval(trusted record.Membership, requestedAt time.Time) bool {
 	wasMember := trusted.Status == bus.Present && !trusted.AddedAt.After(requestedAt)
 	topicsChanged := trusted.TopicsChangedAt != nil && trusted.TopicsChangedAt.After(requestedAt)
 	dependsOnThirdRoom := trusted.Through != "" && trusted.Afterwards == ""
@@ -168,7 +169,7 @@ func AccessRequests(s State) []bus.AccessRequestInfo {
 
 // describeAccessRequest describes u's request r. isOpen is true if the request is pending, or was approved
 // automatically and still grants access.
-func describeAccessRequest(s State, u *bus.User, r bus.AccessRequest) (info bus.AccessRequestInfo, isOpen bool) {
+func describeAccessRequest(s State, u *record.User, r bus.AccessRequest) (info bus.AccessRequestInfo, isOpen bool) {
 	info = bus.AccessRequestInfo{
 		Room: r.Room, SignPub: u.Key, Handle: u.Handle, Role: r.Role,
 		Seconds: r.Seconds, Why: r.Why, At: r.At,
@@ -195,7 +196,7 @@ func describeAccessRequest(s State, u *bus.User, r bus.AccessRequest) (info bus.
 // effectiveMembership returns m with its expiry applied as of s.Now. If m was approved automatically because the user
 // is a member of another, trusted room (m.Through), it expires as soon as they leave that room, even if they rejoin
 // later.
-func effectiveMembership(s State, m bus.Membership) bus.Membership {
+func effectiveMembership(s State, m record.Membership) record.Membership {
 	if m.Through == "" || m.ExpiresAt == nil || m.Answers == nil {
 		return m.At(s.Now)
 	}

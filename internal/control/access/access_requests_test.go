@@ -8,6 +8,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 )
 
 // requestFixture has bob's request to be a writer of the room ops for two hours. Ann owns ops. Bob has been a member of
@@ -20,9 +21,9 @@ type requestFixture struct {
 	request  bus.AccessRequest
 	ops      bus.Room
 	oncall   bus.Room
-	user     bus.User
-	inOps    *bus.Membership // of bob in ops
-	inOncall bus.Membership  // of bob in oncall
+	user     record.User
+	inOps    *record.Membership // of bob in ops
+	inOncall record.Membership  // of bob in oncall
 }
 
 func newRequestFixture(t *testing.T) *requestFixture {
@@ -33,7 +34,7 @@ func newRequestFixture(t *testing.T) *requestFixture {
 	}
 	a.ops, a.oncall, a.user = room("ops"), room("oncall"), goodUser(a.bob, "bob")
 	a.request = bus.AccessRequest{Room: "ops", Role: bus.Writer, Seconds: 7200, At: a.records.T}
-	a.inOncall = bus.Membership{V: 1, Room: "oncall", User: a.bob, Role: bus.Reader, Status: bus.Present, AddedAt: before}
+	a.inOncall = record.Membership{V: 1, Room: "oncall", User: a.bob, Role: bus.Reader, Status: bus.Present, AddedAt: before}
 	return a
 }
 
@@ -71,13 +72,13 @@ func TestAccessRequestGrant(t *testing.T) {
 		{"asked yesterday", func(a *requestFixture) { trusted(a); a.request.At = *a.after(-12 * time.Hour) }, no, no},
 		{"answered", func(a *requestFixture) {
 			trusted(a)
-			a.inOps = &bus.Membership{
+			a.inOps = &record.Membership{
 				V: 1, Room: "ops", User: a.bob, Role: bus.Writer, Status: bus.Removed,
 				Answers: a.after(0),
 			}
 		}, no, no},
 		{"an earlier request was answered", func(a *requestFixture) {
-			a.inOps = &bus.Membership{
+			a.inOps = &record.Membership{
 				V: 1, Room: "ops", User: a.bob, Role: bus.Writer, Status: bus.Removed,
 				Answers: a.after(-time.Second),
 			}
@@ -149,7 +150,7 @@ func TestGrantToAccessEndsWithSourceMembership(t *testing.T) {
 		{"the time is over", func(a *requestFixture) { a.inOps.ExpiresAt = a.after(time.Minute) }, ""},
 	} {
 		a := newRequestFixture(t)
-		a.inOps = &bus.Membership{
+		a.inOps = &record.Membership{
 			V: 1, Room: "ops", User: a.bob, Role: bus.Writer, Status: bus.Present,
 			AddedAt: a.records.T, ExpiresAt: a.after(2 * time.Hour), Answers: a.after(0), Through: "oncall",
 		}

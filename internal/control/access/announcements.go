@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // This file decides which security notices the nodes post to rooms: events that no command has reported, or has
@@ -75,7 +76,7 @@ func knownSecretNotices(s State, since time.Time) (out []Announcement) {
 }
 
 // accessEndTime returns when a user was revoked, or when their access expires; nil means never.
-func accessEndTime(u bus.User) *time.Time {
+func accessEndTime(u record.User) *time.Time {
 	if u.Status == bus.Revoked {
 		return u.RevokedAt
 	}

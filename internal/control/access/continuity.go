@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/transition"
 )
 
@@ -34,8 +35,8 @@ type Right struct {
 func HeldSince(s State, k bus.UserKey, right Right, since time.Time) (held bool, reason string) {
 	isAfterSince := func(t *time.Time) bool { return t != nil && t.After(since) }
 	var (
-		user                                                                bus.User
-		membership                                                          bus.Membership
+		user                                                                record.User
+		membership                                                          record.Membership
 		interrupted, leftRoom, promotedToOwner, hadTopicLimits, stayedAdmin bool
 	)
 	// Look for gaps in the records of k and of each key that replaced it, because before storage format level 8, a key
@@ -81,9 +82,9 @@ func HeldSince(s State, k bus.UserKey, right Right, since time.Time) (held bool,
 
 // keyChain returns the user record of k, followed by the records of the keys that successively replaced it. The chain
 // stops at a key that was revoked before it was replaced, because that key may have been stolen.
-func (s State) keyChain(k bus.UserKey) []bus.User {
+func (s State) keyChain(k bus.UserKey) []record.User {
 	u, _, _ := s.User(k)
-	keys := []bus.User{u}
+	keys := []record.User{u}
 	for next := range s.successors(u) {
 		if u.RevokedAt != nil && u.RevokedAt.Before(next.CreatedAt) {
 			break
@@ -95,20 +96,20 @@ func (s State) keyChain(k bus.UserKey) []bus.User {
 }
 
 // currentKey returns the user record of the newest key in k's chain of rotations, which may be k itself. See keyChain.
-func (s State) currentKey(k bus.UserKey) bus.User {
+func (s State) currentKey(k bus.UserKey) record.User {
 	keys := s.keyChain(k)
 	return keys[len(keys)-1]
 }
 
 // SuccessorOf returns the user record that is responsible for what key k has done. Normally that is the record of the person's
 // newest key. If one of their keys was revoked before it was replaced, as after a theft, the search stops at that key.
-func SuccessorOf(s State, k bus.UserKey) bus.User { return s.currentKey(k) }
+func SuccessorOf(s State, k bus.UserKey) record.User { return s.currentKey(k) }
 
 // isCopiedFrom reports whether a key rotation copied the membership m from previousKey, the user's previous key.
 //
 // A rotation copies the memberships, then revokes the previous key, and then removes the originals. Until that
 // revocation, nobody else can add the new key to a room.
-func (s State) isCopiedFrom(previousKey bus.User, m bus.Membership) bool {
+func (s State) isCopiedFrom(previousKey record.User, m record.Membership) bool {
 	if previousKey.RevokedAt == nil {
 		return true // the rotation is still in progress
 	}
@@ -120,8 +121,8 @@ func (s State) isCopiedFrom(previousKey bus.User, m bus.Membership) bool {
 
 // membershipHistory traces the membership m back through the user's key rotations. A rotation copies each of the old
 // key's memberships to the new key. The result is m, then the membership from which m was copied, and so on.
-func (s State) membershipHistory(m bus.Membership) []bus.Membership {
-	memberships := []bus.Membership{m}
+func (s State) membershipHistory(m record.Membership) []record.Membership {
+	memberships := []record.Membership{m}
 
 	// Each pass steps m back by one key. If it gets to the end without a break, the loop's post statement appends the
 	// new m. seen stops the walk if damaged records form a cycle.

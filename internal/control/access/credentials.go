@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // ConnectFields are the fields of a client's CONNECT that can carry a credential.
@@ -82,7 +83,7 @@ func withWorkloadToken(c Credential, f ConnectFields) (_ Credential, reason stri
 	// The user name isn't searched, because nats-server logs that field when it rejects a client.
 	for _, text := range []string{f.Token, f.Password} {
 		switch text = strings.TrimSpace(text); {
-		case !bus.IsWorkloadToken(text): // ignore any other text
+		case !record.IsWorkloadToken(text): // ignore any other text
 		case c.WorkloadToken != "" && c.WorkloadToken != text:
 			return Credential{}, "ambiguous"
 		default:

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // This file implements the delegation rule: nobody can grant more access than they have, or for longer than they have
@@ -16,7 +17,7 @@ type Delegation struct {
 
 	// To is the recipient's record after the change. The grant also stops working when the recipient's own access
 	// expires. To is zero for a webhook, and if the recipient isn't known yet.
-	To bus.User
+	To record.User
 
 	// Control marks a grant with which the grantor could regain access after losing their own: the owner or admin role,
 	// grant_to, and anything that detaches a user from the identity provider.
@@ -91,13 +92,13 @@ func grantTooLongError(d Delegation, latestExpiry *time.Time, format string, arg
 
 // FixedExpiry returns the expiry that an admin has set for u, or nil if there is none. For a single sign-on user it differs
 // from u.ExpiresAt, which every sign-in extends.
-func FixedExpiry(u bus.User) *time.Time { return u.FixedExpiry() }
+func FixedExpiry(u record.User) *time.Time { return u.FixedExpiry() }
 
 // UserDelegation returns the access that caller grants by changing a user record from oldUser to newUser, for checking
 // with MayDelegate. ok is false if the change grants nothing. oldUser is zero for a new user, and also for a new key,
 // because somebody else may hold that key. d.Control is set if the caller could use the change to regain lost access:
 // if it makes an admin, or changes the caller's own record.
-func UserDelegation(oldUser, newUser bus.User, caller bus.UserKey) (d Delegation, ok bool) {
+func UserDelegation(oldUser, newUser record.User, caller bus.UserKey) (d Delegation, ok bool) {
 	if newUser.Status == bus.Revoked {
 		return d, false
 	}
@@ -114,7 +115,7 @@ func UserDelegation(oldUser, newUser bus.User, caller bus.UserKey) (d Delegation
 // MemberDelegation describes what recipient would gain if grant were applied to their existing membership of room id.
 // The caller passes d to MayDelegate, to check that the grantor may give that much. addsAccess is false if they would
 // gain nothing, because they already have the role for at least as long, and on terms that are no weaker.
-func MemberDelegation(existing bus.Membership, id bus.RoomID, recipient bus.User, grant bus.MemberGrant) (d Delegation, addsAccess bool) {
+func MemberDelegation(existing record.Membership, id bus.RoomID, recipient record.User, grant bus.MemberGrant) (d Delegation, addsAccess bool) {
 	isMember := existing.Status == bus.Present
 
 	// A member who has their role through a single sign-on group loses it when they leave the group. A direct grant

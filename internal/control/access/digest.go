@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/probes"
+	"unibus.internal/internal/control/record"
 )
 
 // Digest returns a hash of all access records in s, by which a backup can tell whether they have changed. The hash
@@ -56,9 +57,9 @@ func digestedContent(e *entry, sso bus.SSOSettings) any {
 //
 // Those writes come from unibusctl doctor and from single sign-on refreshes. It is safe to ignore them because they
 // only push an expiry further out, so a backup that misses them grants no extra access.
-func withoutRoutineFields(u bus.User, sso bus.SSOSettings) bus.User {
+func withoutRoutineFields(u record.User, sso bus.SSOSettings) record.User {
 	if probes.IsProbe(u) { // a test user, whose expiry each run of unibusctl doctor extends
-		return bus.User{Key: u.Key, Handle: u.Handle, Role: u.Role, Status: u.Status}
+		return record.User{Key: u.Key, Handle: u.Handle, Role: u.Role, Status: u.Status}
 	}
 	if u.Account == nil { // no single sign-on identity
 		return u

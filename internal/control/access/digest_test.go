@@ -7,6 +7,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -19,12 +20,12 @@ func TestDigestIgnoresOnlyRoutineWrites(t *testing.T) {
 	}
 	keys := []bus.UserKey{accesstest.Key(t), accesstest.Key(t), accesstest.Key(t)}
 	type records struct {
-		plain, signedIn, probe bus.User
+		plain, signedIn, probe record.User
 		room                   bus.Room
-		member                 bus.Membership
+		member                 record.Membership
 		other                  []byte
 	}
-	refresh := func(u *bus.User, at time.Time) {
+	refresh := func(u *record.User, at time.Time) {
 		u.Account.SeenAt = at
 		u.ExpiresAt = new(u.Account.Expiry(sso.SSOSettings))
 	}
@@ -34,7 +35,7 @@ func TestDigestIgnoresOnlyRoutineWrites(t *testing.T) {
 			plain: accesstest.User(keys[0], "doctor-who"), signedIn: accesstest.User(keys[1],
 				"ida"), probe: accesstest.User(keys[2], "doctor-0123abcd-in"),
 			room:   bus.Room{V: 1, ID: "ops", Status: bus.RoomActive, Creator: keys[0], CreatedAt: now},
-			member: bus.Membership{V: 1, Room: "ops", User: keys[0], Role: bus.Writer, Status: bus.Present, AddedAt: now},
+			member: record.Membership{V: 1, Room: "ops", User: keys[0], Role: bus.Writer, Status: bus.Present, AddedAt: now},
 		}
 		r.plain.ExpiresAt, r.probe.ExpiresAt = &now, &now
 		r.signedIn.Account = &bus.Account{

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // A hook (webhook) is a special user that can only post messages to one room, or only read them. All its permissions
@@ -16,7 +17,7 @@ func (a *Access) MayPostWithSecret(hash string, now time.Time) bool {
 	if a == nil || !a.User.Kind().IsHook() {
 		return false
 	}
-	valid := slices.ContainsFunc(a.User.Hook.ValidSecrets(now), func(s bus.HookSecret) bool { return s.SHA256 == hash })
+	valid := slices.ContainsFunc(a.User.Hook.ValidSecrets(now), func(s record.HookSecret) bool { return s.SHA256 == hash })
 	return valid && a.MayPublish(a.User.Hook.Room, now)
 }
 
@@ -42,7 +43,7 @@ func LookupReadToken(s State, hash string) *Access {
 // creatorStayedMember reports whether the user to whom a hook's secret was shown at its creation (SeenBy) has been a
 // member of the room, with all its topics, ever since. It is false for an operator, who has no user key, and for an
 // admin who is not a member.
-func creatorStayedMember(s State, id bus.RoomID, secret bus.HookSecret) bool {
+func creatorStayedMember(s State, id bus.RoomID, secret record.HookSecret) bool {
 	k, err := bus.ParseUserKey(secret.SeenBy)
 	if err != nil {
 		return false
@@ -183,7 +184,7 @@ func HookInfo(s State, u UserRevision) bus.HookInfo {
 	validSecrets := u.Hook.ValidSecrets(s.Now)
 
 	// A read token (Hook.Reads) works only while the user who saw its secret stays in the room.
-	info.Stopped = u.Hook.Reads && !slices.ContainsFunc(validSecrets, func(secret bus.HookSecret) bool {
+	info.Stopped = u.Hook.Reads && !slices.ContainsFunc(validSecrets, func(secret record.HookSecret) bool {
 		return creatorStayedMember(s, info.Room, secret)
 	})
 

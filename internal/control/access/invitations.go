@@ -6,10 +6,11 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // Inviter returns the current key of the user who created the invitation m, or the zero key if an operator created it.
-func (s State) Inviter(m bus.Membership) bus.UserKey {
+func (s State) Inviter(m record.Membership) bus.UserKey {
 	k, err := bus.ParseUserKey(m.AddedBy)
 	if err != nil {
 		return bus.UserKey{}
@@ -20,7 +21,7 @@ func (s State) Inviter(m bus.Membership) bus.UserKey {
 // Invitation returns the membership m as it should be treated now, given that a pending invitation to a room lapses
 // when its sender loses the right to make it. A lapsed invitation is returned with the status Declined and a reason.
 // Any other membership is returned unchanged.
-func (s State) Invitation(m bus.Membership) (effective bus.Membership, reason string) {
+func (s State) Invitation(m record.Membership) (effective record.Membership, reason string) {
 	if m.Status != bus.Invited {
 		return m, ""
 	}
@@ -54,7 +55,7 @@ func (s State) Invitation(m bus.Membership) (effective bus.Membership, reason st
 
 // invitedAt returns when the invitation m was originally created. m.AddedAt may be later, because earlier releases reset it at
 // each key rotation of the invited user.
-func (s State) invitedAt(m bus.Membership) time.Time {
+func (s State) invitedAt(m record.Membership) time.Time {
 	history := s.membershipHistory(m)
 	return history[len(history)-1].AddedAt
 }
@@ -85,9 +86,9 @@ func (s State) Invitations(k bus.UserKey) []bus.RoomInvitation {
 }
 
 // Invited returns the membership that c wrote, and reports whether it is an unanswered invitation.
-func (s State) Invited(c Change) (bus.Membership, bool) {
+func (s State) Invited(c Change) (record.Membership, bool) {
 	if c.Room == "" || c.User == (bus.UserKey{}) {
-		return bus.Membership{}, false
+		return record.Membership{}, false
 	}
 	m, _, ok := s.Membership(c.Room, c.User)
 	return m, ok && m.Status == bus.Invited

@@ -7,6 +7,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 )
 
 // An invitation to a room is valid only while the inviter could make it again, and has never lost that right. A key
@@ -20,42 +21,42 @@ func TestInvitationRequiresInviterToKeepRight(t *testing.T) {
 	}{
 		{"nothing happened", nil, ""},
 		{"revoked", func(w *invitationFixture) {
-			w.putUser(w.ann, func(u *bus.User) { u.Status, u.RevokedAt = bus.Revoked, w.at(1) })
+			w.putUser(w.ann, func(u *record.User) { u.Status, u.RevokedAt = bus.Revoked, w.at(1) })
 		}, "ann, who made it, is revoked"},
 		{"suspended", func(w *invitationFixture) {
-			w.putUser(w.ann, func(u *bus.User) { u.Status, u.InterruptedAt = bus.Suspended, w.at(1) })
+			w.putUser(w.ann, func(u *record.User) { u.Status, u.InterruptedAt = bus.Suspended, w.at(1) })
 		}, "ann, who made it, has no access now"},
 		{"suspended for a time", func(w *invitationFixture) {
-			w.putUser(w.ann, func(u *bus.User) { u.InterruptedAt = w.at(1) })
+			w.putUser(w.ann, func(u *record.User) { u.InterruptedAt = w.at(1) })
 		}, "ann, who made it, had no access for a time"},
-		{"suspended before", func(w *invitationFixture) { w.putUser(w.ann, func(u *bus.User) { u.InterruptedAt = w.at(-1) }) }, ""},
+		{"suspended before", func(w *invitationFixture) { w.putUser(w.ann, func(u *record.User) { u.InterruptedAt = w.at(-1) }) }, ""},
 		{"expired", func(w *invitationFixture) {
-			w.putUser(w.ann, func(u *bus.User) { u.ExpiresAt = w.at(1) })
+			w.putUser(w.ann, func(u *record.User) { u.ExpiresAt = w.at(1) })
 		}, "ann, who made it, has no access now"},
 		{"removed", func(w *invitationFixture) {
-			w.putMember(w.ann, func(m *bus.Membership) { m.Status = bus.Removed })
+			w.putMember(w.ann, func(m *record.Membership) { m.Status = bus.Removed })
 		}, "ann, who made it, is no owner of the room any more"},
 		{"demoted", func(w *invitationFixture) {
-			w.putMember(w.ann, func(m *bus.Membership) { m.Role = bus.Writer })
+			w.putMember(w.ann, func(m *record.Membership) { m.Role = bus.Writer })
 		}, "ann, who made it, is no owner of the room any more"},
 		{"demoted, and an admin", func(w *invitationFixture) {
-			w.putUser(w.ann, func(u *bus.User) { u.Role = bus.Admin })
-			w.putMember(w.ann, func(m *bus.Membership) { m.Role = bus.Writer })
+			w.putUser(w.ann, func(u *record.User) { u.Role = bus.Admin })
+			w.putMember(w.ann, func(m *record.Membership) { m.Role = bus.Writer })
 		}, ""},
 		{"the shift has ended", func(w *invitationFixture) {
-			w.putMember(w.ann, func(m *bus.Membership) { m.ExpiresAt, m.Afterwards = w.at(1), bus.Writer })
+			w.putMember(w.ann, func(m *record.Membership) { m.ExpiresAt, m.Afterwards = w.at(1), bus.Writer })
 		}, "ann, who made it, is no owner of the room any more"},
 		{"removed and added again", func(w *invitationFixture) {
-			w.putMember(w.ann, func(m *bus.Membership) { m.AddedAt = *w.at(1) })
+			w.putMember(w.ann, func(m *record.Membership) { m.AddedAt = *w.at(1) })
 		}, "ann, who made it, had left the room"},
 		{"another key", func(w *invitationFixture) { w.rotate(w.at(3)) }, ""},
 		{"another key after a revoke", func(w *invitationFixture) { w.rotate(w.at(1)) }, "ann, who made it, is revoked"},
 		{"an operator", func(w *invitationFixture) {
-			w.putMember(invited, func(m *bus.Membership) { m.Status, m.AddedBy = bus.Invited, "direct" })
+			w.putMember(invited, func(m *record.Membership) { m.Status, m.AddedBy = bus.Invited, "direct" })
 		}, ""},
 	} {
 		w := newInvitationFixture(t)
-		w.putMember(invited, func(m *bus.Membership) { m.Status, m.AddedBy = bus.Invited, w.ann.NKey() })
+		w.putMember(invited, func(m *record.Membership) { m.Status, m.AddedBy = bus.Invited, w.ann.NKey() })
 		if tt.change != nil {
 			tt.change(w)
 		}
@@ -86,7 +87,7 @@ func newInvitationFixture(t *testing.T) *invitationFixture {
 	w.rev++
 	put(t, v, w.rev, access.RoomKey("team"), encode(t, bus.Room{V: 1, ID: "team", Status: bus.RoomActive, Creator: w.ann}))
 	w.putUser(w.ann, nil)
-	w.putMember(w.ann, func(m *bus.Membership) { m.Role, m.AddedAt = bus.Owner, *w.at(-2) })
+	w.putMember(w.ann, func(m *record.Membership) { m.Role, m.AddedAt = bus.Owner, *w.at(-2) })
 	return w
 }
 
@@ -95,7 +96,7 @@ func (f *invitationFixture) at(minutes int) *time.Time {
 	return &at
 }
 
-func (f *invitationFixture) putUser(k bus.UserKey, edit func(*bus.User)) {
+func (f *invitationFixture) putUser(k bus.UserKey, edit func(*record.User)) {
 	u := goodUser(k, "ann")
 	if edit != nil {
 		edit(&u)
@@ -104,10 +105,10 @@ func (f *invitationFixture) putUser(k bus.UserKey, edit func(*bus.User)) {
 	put(f.t, f.view, f.rev, k.Hex(), encode(f.t, u))
 }
 
-func (f *invitationFixture) putMember(k bus.UserKey, edit func(*bus.Membership)) {
+func (f *invitationFixture) putMember(k bus.UserKey, edit func(*record.Membership)) {
 	m, _, ok := f.view.State().Membership("team", k)
 	if !ok {
-		m = bus.Membership{V: 1, Room: "team", User: k, Role: bus.Writer, Status: bus.Present, AddedAt: f.invitedAt}
+		m = record.Membership{V: 1, Room: "team", User: k, Role: bus.Writer, Status: bus.Present, AddedAt: f.invitedAt}
 	}
 	edit(&m)
 	f.rev++
@@ -118,7 +119,7 @@ func (f *invitationFixture) putMember(k bus.UserKey, edit func(*bus.Membership))
 // time.
 func (f *invitationFixture) rotate(ends *time.Time) {
 	next := newKey(f.t)
-	f.putUser(next, func(u *bus.User) { u.Rotates, u.CreatedAt = &f.ann, *f.at(2) })
-	f.putMember(next, func(m *bus.Membership) { m.Role, m.AddedAt = bus.Owner, *f.at(2) })
-	f.putUser(f.ann, func(u *bus.User) { u.Status, u.RevokedAt, u.RotatedTo = bus.Revoked, ends, &next })
+	f.putUser(next, func(u *record.User) { u.Rotates, u.CreatedAt = &f.ann, *f.at(2) })
+	f.putMember(next, func(m *record.Membership) { m.Role, m.AddedAt = bus.Owner, *f.at(2) })
+	f.putUser(f.ann, func(u *record.User) { u.Status, u.RevokedAt, u.RotatedTo = bus.Revoked, ends, &next })
 }

@@ -7,13 +7,14 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 )
 
 // putRotatedKeys puts the keys of one person into a View, each of which replaced the previous
 // one. made has the creator of each key from the second on. chain returns the keys.
 func putRotatedKeys(t *testing.T, v *accesstest.Records, handle bus.Handle, at time.Time, made ...string) []bus.UserKey {
 	t.Helper()
-	users := []bus.User{goodUser(newKey(t), handle)}
+	users := []record.User{goodUser(newKey(t), handle)}
 	for _, by := range made {
 		old := &users[len(users)-1]
 		next := goodUser(newKey(t), handle)

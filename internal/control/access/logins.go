@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // This file decides what a credential gives access to: the user's rooms, or one application account.
@@ -131,17 +132,17 @@ func (a *Access) NextExpiry(now time.Time) time.Time {
 }
 
 // TokenHolder returns the user who has the login token with this ID, even if the token has expired or been revoked.
-func (s State) TokenHolder(id string) (bus.User, bool) {
+func (s State) TokenHolder(id string) (record.User, bool) {
 	e, ok := s.table.tokens.Get(id)
 	if !ok {
-		return bus.User{}, false
+		return record.User{}, false
 	}
 	return *e.user, true
 }
 
 // UsersWithLogins returns the users who have or had an application account grant, a login token or a workload login,
 // sorted by key. It leaves out replaced keys, and new keys whose rotation hasn't finished.
-func (s State) UsersWithLogins() (users []bus.User) {
+func (s State) UsersWithLogins() (users []record.User) {
 	users = slices.Grow(users, s.table.withLogins.Len())
 	for e := range withPrefix(s.table.withLogins, "") {
 		if e.user.RotatedTo == nil && e.user.Becomes == "" { // Becomes is set while a rotation is unfinished
@@ -167,9 +168,9 @@ func (t *Table) indexLogins(e *entry, add bool) {
 
 // GrantInfos describes u's access to application accounts at now, with one entry for each account, sorted by account.
 // If includeEnded is true, it also lists u's last direct grant for each account that u can no longer use.
-func GrantInfos(u bus.User, now time.Time, includeEnded bool) (infos []bus.GrantInfo) {
+func GrantInfos(u record.User, now time.Time, includeEnded bool) (infos []bus.GrantInfo) {
 	// add appends the API's description of one grant.
-	add := func(grant bus.AccountGrant, hasEnded bool) {
+	add := func(grant record.AccountGrant, hasEnded bool) {
 		info := bus.GrantInfo{
 			AccountAccess: grant.AccountAccess, NKey: u.Key.NKey(), Handle: u.Handle, Status: u.Status, ExpiresAt: grant.ExpiresAt,
 			Default: u.DefaultAccount == grant.Account, GrantedAt: grant.GrantedAt, GrantedBy: grant.GrantedBy, Ended: hasEnded,
@@ -206,7 +207,7 @@ func GrantInfos(u bus.User, now time.Time, includeEnded bool) (infos []bus.Grant
 
 // nextGrant converts periods into a linked list of the grants that will take effect one after another. It returns nil
 // if periods is empty.
-func nextGrant(periods []bus.GrantPeriod) *bus.NextGrant {
+func nextGrant(periods []record.GrantPeriod) *bus.NextGrant {
 	if len(periods) == 0 {
 		return nil
 	}
@@ -218,7 +219,7 @@ func nextGrant(periods []bus.GrantPeriod) *bus.NextGrant {
 }
 
 // TokenInfo returns the public data of t, a login token of u.
-func TokenInfo(u bus.User, t bus.LoginToken, now time.Time) bus.LoginTokenInfo {
+func TokenInfo(u record.User, t record.LoginToken, now time.Time) bus.LoginTokenInfo {
 	info := bus.LoginTokenInfo{
 		ID: t.ID, Name: t.Name, NKey: u.Key.NKey(), Handle: u.Handle, Account: t.Account, Leaf: t.Leaf,
 		CreatedAt: t.CreatedAt, CreatedBy: t.CreatedBy, ExpiresAt: t.ExpiresAt, Ended: u.TokenEnd(t, now), Successor: u.WorkingSuccessor(t, now),

@@ -7,12 +7,13 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 func TestReadCredential(t *testing.T) {
-	key := bus.RandomPublicKey().NKey()
-	token, _ := bus.GenerateLoginToken()
-	other, _ := bus.GenerateLoginToken()
+	key := record.RandomPublicKey().NKey()
+	token, _ := record.GenerateLoginToken()
+	other, _ := record.GenerateLoginToken()
 	for _, c := range []struct {
 		sent   ConnectFields
 		want   Credential
@@ -60,10 +61,10 @@ func FuzzReadCredential(f *testing.F) {
 
 // accessWithLogins has a plain and an encrypted room, a grant for shop, and a token for each of the two.
 func accessWithLogins(now time.Time) *Access {
-	u := bus.User{Key: bus.RandomPublicKey(), Status: bus.Active}
-	grant := bus.AccountGrant{ExpiresAt: new(now.Add(2 * time.Hour))}
+	u := record.User{Key: record.RandomPublicKey(), Status: bus.Active}
+	grant := record.AccountGrant{ExpiresAt: new(now.Add(2 * time.Hour))}
 	grant.Account, grant.Mode = "shop", bus.AccountFull
-	u = u.WithAccountGrants([]bus.AccountGrant{grant}).WithLoginTokens([]bus.LoginToken{
+	u = u.WithAccountGrants([]record.AccountGrant{grant}).WithLoginTokens([]record.LoginToken{
 		{ID: "1", CreatedBy: u.Key.NKey()},
 		{ID: "2", CreatedBy: u.Key.NKey(), Account: "shop", ExpiresAt: new(now.Add(time.Hour))},
 	})
@@ -131,7 +132,7 @@ func TestDisabledKeyEndsOnlyItsOwnLogins(t *testing.T) {
 	now := time.Now()
 	a := accessWithLogins(now)
 	a.User.Machine = true
-	a.User = a.User.WithLoginTokens(append(a.User.LoginTokens(), bus.LoginToken{ID: "3", CreatedBy: "direct", Account: "shop"}))
+	a.User = a.User.WithLoginTokens(append(a.User.LoginTokens(), record.LoginToken{ID: "3", CreatedBy: "direct", Account: "shop"}))
 	disabled := *a
 	disabled.User.KeyDisabled = true
 	for login, want := range map[Login]string{

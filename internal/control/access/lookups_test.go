@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -35,8 +36,8 @@ func TestLookupsAgreeWithScans(t *testing.T) {
 	}
 	for range 400 {
 		before := v.State()
-		m := bus.Membership{
-			V: bus.MembershipVersion, Room: rooms[random.IntN(2)], User: keys[random.IntN(len(keys))], Status: bus.Present,
+		m := record.Membership{
+			V: record.MembershipVersion, Room: rooms[random.IntN(2)], User: keys[random.IntN(len(keys))], Status: bus.Present,
 			Role: []bus.RoomRole{bus.Writer, bus.Owner}[random.IntN(2)], AddedAt: v.T,
 		}
 		switch random.IntN(6) {
@@ -104,8 +105,8 @@ func fleet(t *testing.T, n int) (*access.Table, []bus.UserKey) {
 		u.CreatedBy = admin.NKey()
 		write(u.Key.Hex(), u)
 		for _, id := range rooms {
-			write(access.MemberKey(id, u.Key), bus.Membership{
-				V: bus.MembershipVersion, Room: id, User: u.Key, Role: bus.Writer, Status: bus.Present, AddedAt: time.Now().UTC(),
+			write(access.MemberKey(id, u.Key), record.Membership{
+				V: record.MembershipVersion, Room: id, User: u.Key, Role: bus.Writer, Status: bus.Present, AddedAt: time.Now().UTC(),
 				AddedBy: admin.NKey(),
 			})
 		}

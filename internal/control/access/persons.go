@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // MaxRevokeDelay is the time after which the revocation of a rotated key is certain to be in effect. No service may use a
@@ -13,9 +14,9 @@ const MaxRevokeDelay = time.Minute
 
 // Person is a user together with every key they have had. It identifies the same user across key rotations.
 type Person struct {
-	bus.User // their newest record
-	First    bus.UserKey
-	keys     map[bus.UserKey]bool // false for a key from before the username was reclaimed: see bus.User.IsReclaimed
+	record.User // their newest record
+	First       bus.UserKey
+	keys        map[bus.UserKey]bool // false for a key from before the username was reclaimed: see record.User.IsReclaimed
 }
 
 // Person gathers all the keys that a user has had, given any one of them. Each key has a user record of its own, and a
@@ -79,8 +80,8 @@ func (s State) Replaced(former, current bus.UserKey) bool {
 
 // successors yields the user records of the keys that successively replaced u's key, oldest first. It stops at an unreadable
 // record, which grants no access.
-func (s State) successors(u bus.User) func(yield func(bus.User) bool) {
-	return func(yield func(bus.User) bool) {
+func (s State) successors(u record.User) func(yield func(record.User) bool) {
+	return func(yield func(record.User) bool) {
 		for seen := map[bus.UserKey]bool{}; u.RotatedTo != nil && !seen[u.Key]; {
 			seen[u.Key] = true // damaged records may form a cycle
 			next, _, ok := s.User(*u.RotatedTo)
@@ -94,7 +95,7 @@ func (s State) successors(u bus.User) func(yield func(bus.User) bool) {
 
 // IsSelfRotated reports whether u's key was created by a rotation that the user performed with their previous key, rather than
 // by an admin.
-func IsSelfRotated(u bus.User) bool { return u.Rotates != nil && u.CreatedBy == u.Rotates.NKey() }
+func IsSelfRotated(u record.User) bool { return u.Rotates != nil && u.CreatedBy == u.Rotates.NKey() }
 
 // LastRotationByOther returns the most recent rotation of user k's key that somebody else performed, or nil if there is
 // none. An admin could impersonate a member in this way, so other members must be able to see it.

@@ -1,6 +1,9 @@
 package access
 
-import "unibus.internal/bus"
+import (
+	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
+)
 
 // ownQueuesOnly reports whether a member may join only their own queue groups in a room. Writers of the whole room are
 // not restricted: workers must publish replies, and such a writer can disrupt them anyway.
@@ -18,7 +21,7 @@ func (g Grant) subscribeRules(rules []bus.SubjectRule, subject string, user bus.
 	// nats-server admits only the named groups. So naming the user's own groups locks them out of all others.
 	if g.OwnQueuesOnly {
 		// The loop variable is the field rule.Queue, so each pass appends a copy of the plain rule with another group.
-		for _, rule.Queue = range bus.OwnQueues(user) {
+		for _, rule.Queue = range protocol.OwnQueues(user) {
 			rules = append(rules, rule)
 		}
 	}
@@ -36,15 +39,15 @@ func (a *Access) DeniedQueues() (denied []bus.SubjectRule) {
 		// non-durable subjects. Converted rooms keep those subjects, so the general rule comes before any of the rules
 		// below, and an empty list shows that it is still missing.
 		if grant.Role.Rank() > 0 && grant.hasPlainSubjects() && denied == nil {
-			denied = append(denied, bus.SubjectRule{Subject: bus.AnyRoomSubscribe, Queue: bus.ServiceQueues})
+			denied = append(denied, bus.SubjectRule{Subject: protocol.AnyRoomSubscribe, Queue: protocol.ServiceQueues})
 		}
 
 		// Grown marks a converted room. Its recorder may still use an older group name, which the general rule doesn't
 		// cover.
 		if grant.Grown {
 			denied = append(denied, bus.SubjectRule{
-				Subject: bus.RoomSubscribe(grant.Room),
-				Queue:   bus.RecorderQueue(bus.Room{}), Room: grant.Room, // a Room with no settings gives the older name
+				Subject: protocol.RoomSubscribe(grant.Room),
+				Queue:   protocol.RecorderQueue(bus.Room{}), Room: grant.Room, // a Room with no settings gives the older name
 			})
 		}
 	}

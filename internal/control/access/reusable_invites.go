@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -144,7 +145,7 @@ func (t *Table) unindexEnrollment(e *entry) {
 }
 
 // countUse adds delta to the number of uses of the reusable invite that enrolled u.
-func (t *Table) countUse(u *bus.User, delta int) {
+func (t *Table) countUse(u *record.User, delta int) {
 	if u.Rotates == nil { // only a host's first key counts as a use
 		n, _ := t.inviteUses.Get(u.Enrollment.Invite)
 		t.inviteUses.Set(u.Enrollment.Invite, n+delta)

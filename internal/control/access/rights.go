@@ -6,11 +6,13 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/internal/control/record"
 )
 
 // Access holds everything needed to authorize one user: the user's record, and their role in each room.
 type Access struct {
-	User     bus.User
+	User     record.User
 	Revision uint64
 	Newest   uint64  // newest revision of all records behind this Access
 	Rooms    []Grant // active rooms in which the user is present, sorted by id
@@ -36,7 +38,7 @@ type Grant struct {
 	Encrypted bool
 	Grown     bool // the room was made durable after its creation, so its non-durable subjects still work
 
-	OwnQueuesOnly bool // the user may join no queue groups but bus.OwnQueues
+	OwnQueuesOnly bool // the user may join no queue groups but protocol.OwnQueues
 
 	// Topics is set if the membership is limited to some topics, with the username filled in. Role then applies only to
 	// these topics, so code that doesn't look at Topics must reject the user.
@@ -128,7 +130,7 @@ func (a *Access) Admitted(now time.Time) (ok bool, reason string) {
 		return false, "unknown_status"
 	case !a.User.ActiveAt(now):
 		return false, "expired"
-	case len(a.Rooms) > bus.MaxRoomsPerUser:
+	case len(a.Rooms) > record.MaxRoomsPerUser:
 		return false, "too_many_rooms"
 	}
 	return true, "active"
@@ -151,10 +153,10 @@ func (a *Access) Permissions() (publish, subscribe []bus.SubjectRule) {
 	subscribe = make([]bus.SubjectRule, 0, len(a.Rooms)+2)
 
 	// Every user receives replies, and notices about their own access.
-	subscribe = append(subscribe, bus.SubjectRule{Subject: bus.InboxSubscribe(a.User.Key)},
-		bus.SubjectRule{Subject: bus.NoticeSubscribe(a.User.Key)})
+	subscribe = append(subscribe, bus.SubjectRule{Subject: protocol.InboxSubscribe(a.User.Key)},
+		bus.SubjectRule{Subject: protocol.NoticeSubscribe(a.User.Key)})
 
-	publishSubject := bus.RoomPublishBy(a.User.Key)
+	publishSubject := protocol.RoomPublishBy(a.User.Key)
 	for _, g := range a.Rooms {
 		if g.Topics != nil { // the membership is limited to some topics
 			publish, subscribe = g.withTopicRules(publish, subscribe, a)
@@ -167,10 +169,10 @@ func (a *Access) Permissions() (publish, subscribe []bus.SubjectRule) {
 			continue // an unknown role grants nothing
 		}
 		if g.hasPlainSubjects() { // the room isn't durable, or was made durable later
-			subscribe = g.subscribeRules(subscribe, bus.RoomSubscribe(g.Room), a.User.Key)
+			subscribe = g.subscribeRules(subscribe, protocol.RoomSubscribe(g.Room), a.User.Key)
 		}
 		if g.Durable { // a durable room's messages arrive on its feed once they are stored
-			subscribe = g.subscribeRules(subscribe, bus.FeedSubscribe(g.Room), a.User.Key)
+			subscribe = g.subscribeRules(subscribe, protocol.FeedSubscribe(g.Room), a.User.Key)
 		}
 	}
 
@@ -183,16 +185,16 @@ func (a *Access) Permissions() (publish, subscribe []bus.SubjectRule) {
 // withGatewayRules appends the permissions for using the gateway, the service that checks users' JetStream calls and requests.
 // Rules that name no room grant nothing by themselves: the gateway authorizes each request.
 func (a *Access) withGatewayRules(publish, subscribe []bus.SubjectRule) (_, _ []bus.SubjectRule) {
-	for _, subject := range bus.GatewayPublish(a.User.Key) {
+	for _, subject := range protocol.GatewayPublish(a.User.Key) {
 		publish = append(publish, bus.SubjectRule{Subject: subject})
 	}
-	subscribe = append(subscribe, bus.SubjectRule{Subject: bus.ServiceDiscovery})
+	subscribe = append(subscribe, bus.SubjectRule{Subject: protocol.ServiceDiscovery})
 
 	// Writers of a whole, unencrypted room may also receive requests and send replies there.
 	for _, g := range a.Rooms {
 		if g.Role.MayPublish() && !g.Encrypted && g.Topics == nil {
-			publish = append(publish, bus.SubjectRule{Subject: bus.RoomReply(g.Room), Room: g.Room, Role: g.Role})
-			subscribe = append(subscribe, bus.SubjectRule{Subject: bus.RequestSubscribe(g.Room), Room: g.Room, Role: g.Role})
+			publish = append(publish, bus.SubjectRule{Subject: protocol.RoomReply(g.Room), Room: g.Room, Role: g.Role})
+			subscribe = append(subscribe, bus.SubjectRule{Subject: protocol.RequestSubscribe(g.Room), Room: g.Room, Role: g.Role})
 		}
 	}
 	return publish, subscribe

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // This file is frozen. A session's tags carry a digest of its permissions in an application account, and every service
@@ -32,7 +33,7 @@ func (a *Access) rightsDigest() string {
 // Some presets implicitly allow $JS.API.STREAM.NAMES (StreamLookupSubject). When a group's grant is intersected with
 // the user's own limits, and one of the two doesn't allow that subject, a rule is added to deny it. digestedRights
 // removes that rule.
-func digestedRights(u bus.User, grant *bus.AccountGrant, now time.Time) *bus.AccountRights {
+func digestedRights(u record.User, grant *record.AccountGrant, now time.Time) *bus.AccountRights {
 	deniesStreamNames := func(r bus.AccountRights) bool { return slices.Contains(r.Publish.Deny, bus.StreamLookupSubject) }
 	if !grant.LimitsGroup || !deniesStreamNames(grant.AccountRights) { // not an intersection, or the rule isn't there
 		return &grant.AccountRights

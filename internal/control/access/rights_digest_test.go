@@ -7,11 +7,12 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // digestOfMember returns the digest of a session of a group's member who has these limits.
 func digestOfMember(group, limits bus.AccountRights) string {
-	a := Access{User: bus.User{}.WithAccountGrants([]bus.AccountGrant{
+	a := Access{User: record.User{}.WithAccountGrants([]record.AccountGrant{
 		{Account: "shop", AccountRights: group, GrantedBy: bus.SSOActor},
 		{Account: "shop", AccountRights: limits, LimitsGroup: true},
 	})}

@@ -4,12 +4,13 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // RoleOf returns u's current role, which comes from their record or else from a single sign-on group. In the second
 // case, group is that group's name. The only role that a group can give is auditor. It is never stored, so the user
 // loses it when they leave the group, or when the group no longer gives the role.
-func (s State) RoleOf(u bus.User) (role bus.Role, group string) {
+func (s State) RoleOf(u record.User) (role bus.Role, group string) {
 	if u.Role != bus.Member || !u.Kind().UsesSSO() {
 		return u.Role, ""
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // SeenIndex lists the credentials of a State by the nkey that created or saw them. Building it reads all users once, so
@@ -13,7 +14,7 @@ import (
 type SeenIndex struct {
 	state     State
 	machines  map[string][]UserRevision
-	unmarked  map[string][]bus.User // may be applications, but aren't marked as machines
+	unmarked  map[string][]record.User // may be applications, but aren't marked as machines
 	tokens    map[string][]bus.LoginTokenInfo
 	workloads map[string][]bus.WorkloadInfo
 	issuers   map[string][]bus.IssuerName
@@ -32,7 +33,7 @@ func NewSeenIndex(s State) *SeenIndex {
 // secret a user has seen themselves.
 func NewSeenHookIndex(s State) *SeenIndex {
 	index := &SeenIndex{
-		state: s, machines: map[string][]UserRevision{}, unmarked: map[string][]bus.User{}, tokens: map[string][]bus.LoginTokenInfo{},
+		state: s, machines: map[string][]UserRevision{}, unmarked: map[string][]record.User{}, tokens: map[string][]bus.LoginTokenInfo{},
 		workloads: map[string][]bus.WorkloadInfo{}, issuers: map[string][]bus.IssuerName{}, hooks: map[string][]bus.HookInfo{},
 	}
 	index.addHooks()
@@ -201,7 +202,7 @@ func (index *SeenIndex) machinesAddedBy(person Person, nkeys map[string]bool) (a
 
 // creatorOfKey returns who registered u's key. No record says whether they also generated it. If the user has replaced their
 // key themselves, it returns who registered the former key, because anybody who had that key could have made the replacement.
-func (s State) creatorOfKey(u bus.User) string {
+func (s State) creatorOfKey(u record.User) string {
 	for seen := map[bus.UserKey]bool{}; IsSelfRotated(u) && !seen[u.Key]; u, _, _ = s.User(*u.Rotates) {
 		seen[u.Key] = true // damaged records may form a cycle
 	}

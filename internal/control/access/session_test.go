@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -18,7 +19,7 @@ var noon = time.Date(2026, 11, 23, 12, 0, 0, 0, time.UTC)
 
 // activeAccess returns the access of an active user.
 func activeAccess(rooms ...access.Grant) *access.Access {
-	return &access.Access{User: bus.User{Key: bus.UserKey{1}, Status: bus.Active}, Newest: 7, Rooms: rooms}
+	return &access.Access{User: record.User{Key: bus.UserKey{1}, Status: bus.Active}, Newest: 7, Rooms: rooms}
 }
 
 // sessionWith returns a session that began a minute ago with this access, as a server shows it.
@@ -42,17 +43,17 @@ func mustClose(t *testing.T, old, new *access.Access) bool {
 }
 
 func TestSessionEndsWhenRightIsLost(t *testing.T) {
-	with := func(change func(*bus.User), rooms ...access.Grant) *access.Access {
+	with := func(change func(*record.User), rooms ...access.Grant) *access.Access {
 		a := activeAccess(rooms...)
 		if change != nil {
 			change(&a.User)
 		}
 		return a
 	}
-	status := func(s bus.Status) func(*bus.User) { return func(u *bus.User) { u.Status = s } }
-	expires := func(d time.Duration) func(*bus.User) {
+	status := func(s bus.Status) func(*record.User) { return func(u *record.User) { u.Status = s } }
+	expires := func(d time.Duration) func(*record.User) {
 		at := noon.Add(d)
-		return func(u *bus.User) { u.ExpiresAt = &at }
+		return func(u *record.User) { u.ExpiresAt = &at }
 	}
 	g := func(room bus.RoomID, role bus.RoomRole) access.Grant { return access.Grant{Room: room, Role: role} }
 	durable := access.Grant{Room: "ops", Role: bus.Writer, Durable: true}
@@ -71,9 +72,9 @@ func TestSessionEndsWhenRightIsLost(t *testing.T) {
 		{"expired", with(nil), with(expires(0)), true},
 		{"expires later", with(nil), with(expires(time.Nanosecond)), false},
 		{"expires no more", with(expires(time.Hour)), with(nil), false},
-		{"admin", with(nil, ops), with(func(u *bus.User) { u.Role = bus.Admin }, ops), false},
-		{"admin no more", with(func(u *bus.User) { u.Role = bus.Admin }, ops), with(nil, ops), false},
-		{"another handle", with(nil, ops), with(func(u *bus.User) { u.Handle = "eve" }, ops), false},
+		{"admin", with(nil, ops), with(func(u *record.User) { u.Role = bus.Admin }, ops), false},
+		{"admin no more", with(func(u *record.User) { u.Role = bus.Admin }, ops), with(nil, ops), false},
+		{"another handle", with(nil, ops), with(func(u *record.User) { u.Handle = "eve" }, ops), false},
 		{"the only room", with(nil, ops), with(nil), true},
 		{"the first room", with(nil, dev, ops, zoo), with(nil, ops, zoo), true},
 		{"a room in the middle", with(nil, dev, ops, zoo), with(nil, dev, zoo), true},
@@ -194,7 +195,7 @@ func TestUnreadableTagsGrantNothing(t *testing.T) {
 	put(t, v, 1, alice.Hex(), encode(t, goodUser(alice, "alice")))
 	v.T = noon
 	put(t, v, 2, access.MemberKey("ops", alice),
-		encode(t, bus.Membership{V: 1, Room: "ops", User: alice, Role: bus.Writer, Status: bus.Removed, RemovedAt: &noon}))
+		encode(t, record.Membership{V: 1, Room: "ops", User: alice, Role: bus.Writer, Status: bus.Removed, RemovedAt: &noon}))
 	v.T = noon.Add(time.Minute)
 	a, err := v.State().Access(alice)
 	if err != nil {
@@ -220,7 +221,7 @@ func TestUnreadableTagsGrantNothing(t *testing.T) {
 // permissions, and are the only data about sessions that every auth service reads.
 func TestTagsOfManyRooms(t *testing.T) {
 	a := activeAccess()
-	for i := range bus.MaxRoomsPerUser {
+	for i := range record.MaxRoomsPerUser {
 		a.Rooms = append(a.Rooms, access.Grant{Room: bus.RoomID(fmt.Sprintf("%032d", i)), Role: bus.Writer, Durable: true})
 	}
 	if n := len(strings.Join(a.Tags(), `","`)); n > 20<<10 {

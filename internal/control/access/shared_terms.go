@@ -5,13 +5,14 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // Most memberships differ only in their room, their user and the time at which they were added. A Table stores the
 // remaining fields only once, which halves its memory use.
 
 // sharedFields is a membership without Room, User and AddedAt. It is immutable, because Table entries share it.
-type sharedFields struct{ fields bus.Membership }
+type sharedFields struct{ fields record.Membership }
 
 // sharedFieldsCache remembers the latest sharedFields for each key. It belongs to the single writer of a Table and its
 // clones.
@@ -33,7 +34,7 @@ const maxSharedFieldsKeys = 1024
 //
 // addedAt is m.AddedAt in Unix nanoseconds. If that number can't represent the time exactly, the time stays in the
 // struct and addedAt is 0.
-func (c sharedFieldsCache) pack(m bus.Membership) (_ *sharedFields, addedAt int64) {
+func (c sharedFieldsCache) pack(m record.Membership) (_ *sharedFields, addedAt int64) {
 	shared := &sharedFields{m}
 	shared.fields.Room = ""
 	shared.fields.User = bus.UserKey{}
@@ -57,7 +58,7 @@ func (c sharedFieldsCache) pack(m bus.Membership) (_ *sharedFields, addedAt int6
 // membership rebuilds the stored membership from the compact form in e, without applying its expiry. To save memory,
 // e.member leaves out the room and user, which are in e.key, and usually the time, which is in e.addedAt. e.member must
 // not be nil.
-func (e *entry) membership() bus.Membership {
+func (e *entry) membership() record.Membership {
 	m := e.member.fields
 	// The key is "member.<room>.<user key in hex>". decodeMember has checked that it matches the record.
 	dot := len(e.key) - 2*len(m.User) - 1 // the index of the dot before the user's key

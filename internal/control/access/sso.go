@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
+	"unibus.internal/internal/control/ssorule"
 	"unibus.internal/internal/control/transition"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -58,7 +60,7 @@ func (t Token) account() bus.Account {
 type Admission struct {
 	New      bool        // the key is not registered yet
 	Replaces bus.UserKey // the key that must be rotated out first; zero if none
-	User     bus.User    // the user record with the SSO account; without key and username if New
+	User     record.User // the user record with the SSO account; without key and username if New
 	// Lacks is set if the token has no group that grants access. The caller must still write the user record, and then return
 	// this error. It is nil if the sign-in succeeds.
 	Lacks error
@@ -194,7 +196,7 @@ func signInAgainError() error {
 //   - the user with signInKey
 //   - any other active user
 //   - the new key of an unfinished rotation (Becomes is set)
-func findAccountHolder(s State, sso bus.SSOSettings, account bus.Account, signInKey bus.UserKey) (best bus.User, ok bool) {
+func findAccountHolder(s State, sso bus.SSOSettings, account bus.Account, signInKey bus.UserKey) (best record.User, ok bool) {
 	for e := range withPrefix(s.table.accounts, accountPrefix(account.Subject)) {
 		candidate := e.user
 		if !sameAccount(sso, *candidate.Account, account) || candidate.RotatedTo != nil {
@@ -217,7 +219,7 @@ func findAccountHolder(s State, sso bus.SSOSettings, account bus.Account, signIn
 // checkKeyReplacement returns an error unless a single sign-on with the ID token t may give holder a new key. holder is
 // the user who is already linked to the token's account, under another key. keyInUse says that the new key belongs to a
 // different user, and replace says that the user asked for the replacement.
-func checkKeyReplacement(sso bus.SSO, t Token, holder bus.User, keyInUse, replace bool) error {
+func checkKeyReplacement(sso bus.SSO, t Token, holder record.User, keyInUse, replace bool) error {
 	switch {
 	// During a key rotation, the new key is suspended until the rotation completes, and Becomes holds its status
 	// afterwards. That doesn't count as a real suspension.
@@ -241,7 +243,7 @@ func checkKeyReplacement(sso bus.SSO, t Token, holder bus.User, keyInUse, replac
 
 // checkSignInAllowed returns an error if u may not sign in with the ID token t: u is revoked, suspended or linked to
 // another account, has a disabled key, or needs an interactive sign-in. u is zero for a new user.
-func checkSignInAllowed(sso bus.SSO, u bus.User, t Token) error {
+func checkSignInAllowed(sso bus.SSO, u record.User, t Token) error {
 	linked := u.Account != nil && sameAccount(sso.SSOSettings, *u.Account, t.account())
 	switch {
 	case u.Status == bus.Revoked:
@@ -268,7 +270,7 @@ func checkSignInAllowed(sso bus.SSO, u bus.User, t Token) error {
 //   - SeenAt: the newest token that had such a group.
 //   - LacksAt: a later token that had none, or nil.
 //   - SignedInAt: the last interactive sign-in, as opposed to a token refresh.
-func applyToken(s State, sso bus.SSO, u bus.User, token Token) (account bus.Account, groupErr error) {
+func applyToken(s State, sso bus.SSO, u record.User, token Token) (account bus.Account, groupErr error) {
 	// Start from the stored account if it is the same one. Otherwise carry over only the admin-set expiry (Until).
 	account = token.account()
 	if u.Account != nil && sameAccount(sso.SSOSettings, *u.Account, account) {
@@ -340,7 +342,7 @@ func configuredGroups(sso bus.SSO, groups []string) []string {
 
 // WithSSOExpiry returns the user with the expiry that the current SSO settings imply. The expiry may move in either
 // direction, but access that has already expired is not restored.
-func WithSSOExpiry(s State, u bus.User) bus.User {
+func WithSSOExpiry(s State, u record.User) record.User {
 	sso, _ := SSO(s)
 
 	// Leave the user alone unless they are linked to the current identity provider, and their key is still valid.
@@ -356,7 +358,7 @@ func WithSSOExpiry(s State, u bus.User) bus.User {
 
 // WithAdminExpiry returns u, who must have an SSO account, with the admin-set expiry changed to until. nil clears that expiry.
 // The user's access may still end earlier, when their sign-in expires.
-func WithAdminExpiry(s State, u bus.User, until *time.Time) bus.User {
+func WithAdminExpiry(s State, u record.User, until *time.Time) record.User {
 	sso, _ := SSO(s)
 	account := *u.Account
 	account.Until = until
@@ -383,7 +385,7 @@ func WithAdminExpiry(s State, u bus.User, until *time.Time) bus.User {
 //
 // Groups affect only the memberships that groups created. A manually granted role is kept, and a manually removed user
 // is not added again. A current or former member keeps their topic permissions.
-func GroupMembershipChanges(s State, u bus.User, reductions bool) (changes []bus.Membership) {
+func GroupMembershipChanges(s State, u record.User, reductions bool) (changes []record.Membership) {
 	// Account is the user's single sign-on identity. It must be from the current identity provider.
 	if u.Account == nil {
 		return nil
@@ -393,7 +395,7 @@ func GroupMembershipChanges(s State, u bus.User, reductions bool) (changes []bus
 		return nil
 	}
 
-	roles := sso.RoomsOf(u.Account.Groups)
+	roles := ssorule.RoomsOf(sso.SSOSettings, u.Account.Groups)
 
 	// Add an entry with an empty role for each room that a group used to give but no longer does.
 	for _, m := range s.MembershipsOf(u.Key) {

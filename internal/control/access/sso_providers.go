@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // This file decides what happens to single sign-on accounts when the identity provider changes, or stops reporting
@@ -17,7 +18,7 @@ func sameAccount(sso bus.SSOSettings, a, b bus.Account) bool {
 }
 
 // accountHolders returns the users who have a single sign-on account. It omits keys that were replaced or are not yet active.
-func accountHolders(s State) (users []bus.User) {
+func accountHolders(s State) (users []record.User) {
 	s.table.usersByHandle.Scan(func(_ string, e *entry) bool {
 		if u := e.user; holdsAccount(u) {
 			users = append(users, *u)
@@ -29,13 +30,13 @@ func accountHolders(s State) (users []bus.User) {
 
 // holdsAccount reports whether u has a single sign-on account, and is neither a replaced key nor one that isn't active
 // yet.
-func holdsAccount(u *bus.User) bool {
+func holdsAccount(u *record.User) bool {
 	return u.Kind().UsesSSO() && u.RotatedTo == nil && u.Becomes == ""
 }
 
 // describeRestriction describes the restriction that the single sign-on user u would escape by signing in as a new
 // user: a revocation, suspension, admin-set expiry, or removal from a room. It returns "" if there is none.
-func describeRestriction(s State, sso bus.SSOSettings, u bus.User) string {
+func describeRestriction(s State, sso bus.SSOSettings, u record.User) string {
 	switch {
 	case u.Status != bus.Active:
 		return string(u.Status)
@@ -160,14 +161,14 @@ func checkNewUser(s State, sso bus.SSOSettings, token Token) error {
 // everybody. So the first few users in a row are believed, and later ones are not. Any token that has groups ends the
 // streak.
 func missingClaimMeansNoGroups(s State, sso bus.SSOSettings, user bus.UserKey) bool {
-	users := slices.DeleteFunc(accountHolders(s), func(u bus.User) bool { return !u.Account.BelongsTo(sso) })
+	users := slices.DeleteFunc(accountHolders(s), func(u record.User) bool { return !u.Account.BelongsTo(sso) })
 	if len(users) == 0 {
 		return false
 	}
 
 	// Each user's record has the time of their last token with groups (SeenAt), and of any later token without
 	// (LacksAt). So the current streak began at the latest SeenAt of all.
-	lastSeenWithGroups := slices.MaxFunc(users, func(a, b bus.User) int { return a.Account.SeenAt.Compare(b.Account.SeenAt) }).Account.SeenAt
+	lastSeenWithGroups := slices.MaxFunc(users, func(a, b record.User) int { return a.Account.SeenAt.Compare(b.Account.SeenAt) }).Account.SeenAt
 
 	// The streak consists of the other users whose LacksAt is no earlier than that. How long it may get depends on the
 	// number of active users.

@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 const oldIssuer, newIssuer = "https://id.example.org", "https://login.example.org"
@@ -18,12 +19,12 @@ func previousProviders(same bool) []bus.SSOProvider {
 
 // restrictions are the restrictions on ann that signing in as a new user must not undo.
 var restrictions = map[string]func(s *ssoFixture){
-	"revoked":                func(s *ssoFixture) { s.editUser(func(u *bus.User) { u.Status = bus.Revoked }) },
-	"suspended":              func(s *ssoFixture) { s.editUser(func(u *bus.User) { u.Status = bus.Suspended }) },
-	"limited by an end date": func(s *ssoFixture) { s.editUser(func(u *bus.User) { u.Account.Until = new(s.T.Add(time.Hour)) }) },
+	"revoked":                func(s *ssoFixture) { s.editUser(func(u *record.User) { u.Status = bus.Revoked }) },
+	"suspended":              func(s *ssoFixture) { s.editUser(func(u *record.User) { u.Status = bus.Suspended }) },
+	"limited by an end date": func(s *ssoFixture) { s.editUser(func(u *record.User) { u.Account.Until = new(s.T.Add(time.Hour)) }) },
 	"removed from room ops": func(s *ssoFixture) {
 		s.putRecord(access.MemberKey("ops", s.ann),
-			bus.Membership{V: 1, Room: "ops", User: s.ann, Role: bus.Writer, Status: bus.Removed, RemovedBy: "direct"})
+			record.Membership{V: 1, Room: "ops", User: s.ann, Role: bus.Writer, Status: bus.Removed, RemovedBy: "direct"})
 	},
 }
 

@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 )
 
 const day = 24 * time.Hour
@@ -64,7 +65,7 @@ func (s *ssoFixture) putRecord(key string, record any) {
 	put(s.t, s.Records, s.rev, key, encode(s.t, record))
 }
 
-func (s *ssoFixture) editUser(edit func(u *bus.User)) {
+func (s *ssoFixture) editUser(edit func(u *record.User)) {
 	u, _, _ := s.State().User(s.ann)
 	edit(&u)
 	s.putRecord(s.ann.Hex(), u)
@@ -106,23 +107,23 @@ func TestAdmitEvaluatesIDTokens(t *testing.T) {
 		}, lasts: 4 * day},
 		"a refreshed token a month after the sign-in": {
 			edit: func(s *ssoFixture) {
-				s.editUser(func(u *bus.User) { u.Account.SignedInAt = s.T.Add(-29 * day) })
+				s.editUser(func(u *record.User) { u.Account.SignedInAt = s.T.Add(-29 * day) })
 			}, token: func(s *ssoFixture) access.Token { return s.token(false, "oncall") }, want: "forbidden: sign in again",
 		},
 		"a refreshed token does not prolong it beyond the sign-in": {
-			edit:  func(s *ssoFixture) { s.editUser(func(u *bus.User) { u.Account.SignedInAt = s.T.Add(-28 * day) }) },
+			edit:  func(s *ssoFixture) { s.editUser(func(u *record.User) { u.Account.SignedInAt = s.T.Add(-28 * day) }) },
 			token: func(s *ssoFixture) access.Token { return s.token(false, "oncall") }, lasts: 2 * day,
 		},
 		"a sign-in after it does": {
-			edit:  func(s *ssoFixture) { s.editUser(func(u *bus.User) { u.Account.SignedInAt = s.T.Add(-31 * day) }) },
+			edit:  func(s *ssoFixture) { s.editUser(func(u *record.User) { u.Account.SignedInAt = s.T.Add(-31 * day) }) },
 			token: func(s *ssoFixture) access.Token { return s.token(true, "oncall") }, lasts: 4 * day,
 		},
 		"too long after the sign-in": {
-			edit:  func(s *ssoFixture) { s.editUser(func(u *bus.User) { u.Account.SignedInAt = s.T.Add(-31 * day) }) },
+			edit:  func(s *ssoFixture) { s.editUser(func(u *record.User) { u.Account.SignedInAt = s.T.Add(-31 * day) }) },
 			token: func(s *ssoFixture) access.Token { return s.token(false, "oncall") }, want: "forbidden: sign in again",
 		},
 		"a sign-in whose token is dated back beyond lasts": {
-			edit: func(s *ssoFixture) { s.editUser(func(u *bus.User) { u.Account.SeenAt = s.T.Add(-6 * day) }) },
+			edit: func(s *ssoFixture) { s.editUser(func(u *record.User) { u.Account.SeenAt = s.T.Add(-6 * day) }) },
 			token: func(s *ssoFixture) access.Token {
 				t := s.token(true, "oncall")
 				t.At = s.T.Add(-5 * day)
@@ -138,21 +139,21 @@ func TestAdmitEvaluatesIDTokens(t *testing.T) {
 			}, lasts: 3 * day,
 		},
 		"revoked": {
-			edit:  func(s *ssoFixture) { s.editUser(func(u *bus.User) { u.Status = bus.Revoked }) },
+			edit:  func(s *ssoFixture) { s.editUser(func(u *record.User) { u.Status = bus.Revoked }) },
 			token: func(s *ssoFixture) access.Token { return s.token(true, "oncall") }, want: "forbidden: ann is revoked",
 		},
 		"revoked, with another key": {
-			edit: func(s *ssoFixture) { s.editUser(func(u *bus.User) { u.Status = bus.Revoked }) }, key: &other, replace: true,
+			edit: func(s *ssoFixture) { s.editUser(func(u *record.User) { u.Status = bus.Revoked }) }, key: &other, replace: true,
 			token: func(s *ssoFixture) access.Token { return s.token(true, "oncall") }, want: "forbidden: ann is revoked",
 		},
 		"suspended": {
-			edit:  func(s *ssoFixture) { s.editUser(func(u *bus.User) { u.Status = bus.Suspended }) },
+			edit:  func(s *ssoFixture) { s.editUser(func(u *record.User) { u.Status = bus.Suspended }) },
 			token: func(s *ssoFixture) access.Token { return s.token(true, "oncall") }, want: "forbidden: ann is suspended",
 		},
 		"an end that an admin has set": {
 			edit: func(s *ssoFixture) {
 				until := s.T.Add(2 * day)
-				s.editUser(func(u *bus.User) { *u = access.WithAdminExpiry(s.State(), *u, &until) })
+				s.editUser(func(u *record.User) { *u = access.WithAdminExpiry(s.State(), *u, &until) })
 			}, token: func(s *ssoFixture) access.Token { return s.token(true, "oncall") }, lasts: 2 * day,
 		},
 		"a newcomer": {
@@ -188,7 +189,7 @@ func TestAdmitEvaluatesIDTokens(t *testing.T) {
 			}, want: "forbidden: sign in again",
 		},
 		"a replacement of an admin's key": {
-			edit: func(s *ssoFixture) { s.editUser(func(u *bus.User) { u.Role = bus.Admin }) }, key: &other, replace: true,
+			edit: func(s *ssoFixture) { s.editUser(func(u *record.User) { u.Role = bus.Admin }) }, key: &other, replace: true,
 			token: func(s *ssoFixture) access.Token {
 				return s.token(true, "oncall")
 			}, want: "forbidden: ann cannot replace their key by signing in",
@@ -225,11 +226,15 @@ func TestAdmitEvaluatesIDTokens(t *testing.T) {
 			}, lacks: "forbidden: the provider does not say", lasts: 3 * day,
 		},
 		"none of our groups at a new provider": {
-			edit:  func(s *ssoFixture) { s.editUser(func(u *bus.User) { u.Account.Issuer = "https://former.example.org" }) },
+			edit: func(s *ssoFixture) {
+				s.editUser(func(u *record.User) { u.Account.Issuer = "https://former.example.org" })
+			},
 			token: func(s *ssoFixture) access.Token { return s.token(true, "hr") }, want: "forbidden: your account is in no group",
 		},
 		"a new provider": {
-			edit:  func(s *ssoFixture) { s.editUser(func(u *bus.User) { u.Account.Issuer = "https://former.example.org" }) },
+			edit: func(s *ssoFixture) {
+				s.editUser(func(u *record.User) { u.Account.Issuer = "https://former.example.org" })
+			},
 			token: func(s *ssoFixture) access.Token { return s.token(true, "oncall") }, lasts: 4 * day,
 		},
 		"a key that has not taken over": {
@@ -291,8 +296,8 @@ func TestAdmitEvaluatesIDTokens(t *testing.T) {
 // Groups change only the memberships that groups created. Manual removals and manual grants stay. No group grants an
 // encrypted room.
 func TestGroupsChangeOnlyTheirOwnMemberships(t *testing.T) {
-	by := func(who string, role bus.RoomRole) *bus.Membership {
-		return &bus.Membership{V: 1, Role: role, Status: bus.Present, AddedBy: who}
+	by := func(who string, role bus.RoomRole) *record.Membership {
+		return &record.Membership{V: 1, Role: role, Status: bus.Present, AddedBy: who}
 	}
 	end := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
 	shift := by(bus.SSOActor, bus.Owner)
@@ -301,7 +306,7 @@ func TestGroupsChangeOnlyTheirOwnMemberships(t *testing.T) {
 	gone.Status, out.Status, out.RemovedBy = bus.Removed, bus.Removed, "direct"
 	for name, c := range map[string]struct {
 		groups       []string
-		ops          *bus.Membership
+		ops          *record.Membership
 		takes, gives string
 	}{
 		"new":                       {groups: []string{"oncall"}, gives: "alerts reader present, ops writer present"},
@@ -323,7 +328,7 @@ func TestGroupsChangeOnlyTheirOwnMemberships(t *testing.T) {
 			m.Room, m.User = "ops", s.ann
 			s.putRecord(access.MemberKey("ops", s.ann), m)
 		}
-		s.editUser(func(u *bus.User) {
+		s.editUser(func(u *record.User) {
 			u.Account.Groups = c.groups
 			if name == "a group of another client" {
 				u.Account.Client, u.Account.Groups = "former", []string{"oncall"}

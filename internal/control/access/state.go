@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -22,17 +23,17 @@ type State struct {
 func (t *Table) At(now time.Time, level stream.Level) State { return State{t, now, level} }
 
 // User returns one user's record and revision.
-func (s State) User(k bus.UserKey) (bus.User, uint64, bool) {
+func (s State) User(k bus.UserKey) (record.User, uint64, bool) {
 	e := s.table.find(k.Hex())
 	if e.user == nil {
-		return bus.User{}, 0, false
+		return record.User{}, 0, false
 	}
 	return *e.user, e.revision, true
 }
 
 // UserRevision is a user with the revision of their record.
 type UserRevision struct {
-	bus.User
+	record.User
 	Revision uint64 `json:"revision"`
 }
 
@@ -50,7 +51,7 @@ func (s State) Users() []UserRevision {
 
 // UserByHandle returns the user whose username is h. After a key rotation, the records of several keys have the same
 // username. UserByHandle then returns its current owner, as ranked by handleRank.
-func (s State) UserByHandle(h bus.Handle) (owner bus.User, revision uint64, ok bool) {
+func (s State) UserByHandle(h bus.Handle) (owner record.User, revision uint64, ok bool) {
 	for e := range withPrefix(s.table.usersByHandle, string(h)+" ") {
 		if !ok || s.handleRank(*e.user) > s.handleRank(owner) {
 			owner = *e.user
@@ -69,7 +70,7 @@ func (s State) UserByHandle(h bus.Handle) (owner bus.User, revision uint64, ok b
 //     over.
 //   - 2: a revoked user, who keeps the username until an admin gives it to another key.
 //   - 3: any other key, which is the user's current one.
-func (s State) handleRank(u bus.User) int {
+func (s State) handleRank(u record.User) int {
 	// A key has a valid claim to the username if it is the user's first, or if the key that it replaces (Rotates) names
 	// it as the successor (RotatedTo).
 	hasValidClaim := u.Rotates == nil
@@ -153,7 +154,7 @@ func (s State) Rooms() (out []RoomRevision) {
 
 // MembershipRevision is a membership with the revision of its record.
 type MembershipRevision struct {
-	bus.Membership
+	record.Membership
 	Revision uint64 `json:"revision"`
 }
 
@@ -163,10 +164,10 @@ func (s State) asMember(e *entry) MembershipRevision {
 
 // Membership returns user k's membership in room id with its expiry applied, the revision of its record, and whether it
 // exists.
-func (s State) Membership(id bus.RoomID, k bus.UserKey) (bus.Membership, uint64, bool) {
+func (s State) Membership(id bus.RoomID, k bus.UserKey) (record.Membership, uint64, bool) {
 	e := s.table.find(MemberKey(id, k))
 	if e.member == nil {
-		return bus.Membership{}, 0, false
+		return record.Membership{}, 0, false
 	}
 	return effectiveMembership(s, e.membership()), e.revision, true
 }
@@ -287,22 +288,22 @@ func (s State) InterruptedRotations() (out []UserRevision) {
 }
 
 // Find returns the user record and revision for name, which is a username, a hex key or an nkey.
-func (s State) Find(name string) (bus.User, uint64, error) {
+func (s State) Find(name string) (record.User, uint64, error) {
 	if h, err := bus.ParseHandle(name); err == nil {
 		u, rev, ok := s.UserByHandle(h)
 		if !ok {
-			return bus.User{}, 0, bus.E(bus.NotFound, "no user %s", h).WithHint("unibusctl user list")
+			return record.User{}, 0, bus.E(bus.NotFound, "no user %s", h).WithHint("unibusctl user list")
 		}
 		return u, rev, nil
 	}
 
 	k, err := bus.ParseUserKey(name)
 	if err != nil {
-		return bus.User{}, 0, bus.InvalidUserNameError(name)
+		return record.User{}, 0, bus.InvalidUserNameError(name)
 	}
 	u, rev, ok := s.User(k)
 	if !ok {
-		return bus.User{}, 0, s.UserNotFoundError(k)
+		return record.User{}, 0, s.UserNotFoundError(k)
 	}
 	return u, rev, nil
 }

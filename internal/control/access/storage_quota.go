@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // The storage of a durable room, and of a room's files, is charged to one person, the payer: the user who last raised
@@ -14,7 +15,7 @@ import (
 // canBeCharged reports whether a room's storage may be charged to the quota of user k, whose membership in the room is m. The
 // user must be able to free the space, and so must be an active owner or admin. Admins have no quota, so a limit that an admin
 // has raised is charged to nobody.
-func (s State) canBeCharged(k bus.UserKey, m bus.Membership) bool {
+func (s State) canBeCharged(k bus.UserKey, m record.Membership) bool {
 	u, _, _ := s.User(k)
 	isOwner := m.Status == bus.Present && m.Role == bus.Owner
 	return u.ActiveAt(s.Now) && (u.Role == bus.Admin || isOwner)

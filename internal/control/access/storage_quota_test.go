@@ -5,6 +5,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // A room is charged to the owner who raised its limit. If that user stops being an owner, it is charged to the creator
@@ -14,16 +15,16 @@ func TestPayer(t *testing.T) {
 	bob, carol, admin := newKey(t), newKey(t), newKey(t)
 	for i, k := range []bus.UserKey{bob, carol} {
 		w.putUser(k, nil)
-		w.putMember(k, func(m *bus.Membership) { m.Role, m.AddedAt = bus.Owner, *w.at(i) })
+		w.putMember(k, func(m *record.Membership) { m.Role, m.AddedAt = bus.Owner, *w.at(i) })
 	}
-	w.putUser(admin, func(u *bus.User) { u.Role = bus.Admin })
+	w.putUser(admin, func(u *record.User) { u.Role = bus.Admin })
 	raised := func(by bus.UserKey) {
 		r, _, _ := w.view.State().Room("team")
 		r.Payer = by
 		w.rev++
 		put(t, w.view, w.rev, access.RoomKey("team"), encode(t, r))
 	}
-	leaves := func(k bus.UserKey) { w.putMember(k, func(m *bus.Membership) { m.Status = bus.Removed }) }
+	leaves := func(k bus.UserKey) { w.putMember(k, func(m *record.Membership) { m.Status = bus.Removed }) }
 	for _, step := range []struct {
 		what   string
 		change func()
@@ -31,9 +32,9 @@ func TestPayer(t *testing.T) {
 	}{
 		{"made by ann", func() {}, w.ann},
 		{"raised by carol", func() { raised(carol) }, carol},
-		{"carol is a writer", func() { w.putMember(carol, func(m *bus.Membership) { m.Role = bus.Writer }) }, w.ann},
+		{"carol is a writer", func() { w.putMember(carol, func(m *record.Membership) { m.Role = bus.Writer }) }, w.ann},
 		{"raised by an admin", func() { raised(admin) }, admin},
-		{"the admin is revoked", func() { w.putUser(admin, func(u *bus.User) { u.Status = bus.Revoked }) }, w.ann},
+		{"the admin is revoked", func() { w.putUser(admin, func(u *record.User) { u.Status = bus.Revoked }) }, w.ann},
 		{"ann has left", func() { leaves(w.ann) }, bob},
 		{"nobody is an owner", func() { leaves(bob) }, admin},
 	} {

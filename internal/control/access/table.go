@@ -12,6 +12,7 @@ import (
 	"github.com/tidwall/btree"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -65,7 +66,7 @@ type entry struct {
 	key      string
 	revision uint64
 	storedAt time.Time // when the record was stored, by the stream's clock
-	user     *bus.User
+	user     *record.User
 	member   *sharedFields // part of a membership: see the membership method
 	addedAt  int64         // a membership's AddedAt: see sharedFieldsCache.pack
 	*rareFields
@@ -175,7 +176,7 @@ func (t *Table) Put(r stream.Record) {
 	case bucket == stream.Rooms:
 		e.room, e.err = DecodeRoom(unprefixed)
 	case bucket == stream.Members:
-		var m *bus.Membership
+		var m *record.Membership
 		m, e.err = decodeMember(unprefixed, t.hasValidatedKey)
 		if m != nil {
 			e.member, e.addedAt = t.sharedFields.pack(*m) // a compact form that shares equal fields between memberships
@@ -391,14 +392,14 @@ var (
 
 // DecodeUser decodes and validates a user record, and checks that it is stored under the right key. r.Key is the key
 // within its KV bucket.
-func DecodeUser(r stream.Record) (*bus.User, error) {
+func DecodeUser(r stream.Record) (*record.User, error) {
 	k, err := bus.ParseUserKey(r.Key)
 	if err != nil || k.Hex() != r.Key {
 		return nil, errKeyMismatch
 	}
 
 	var stored struct {
-		bus.User
+		record.User
 		Key string `json:"sign_pub"` // shadows User.Key, to compare the text with r.Key, which is already validated
 	}
 	if err := unmarshal(r, &stored); err != nil {
@@ -430,13 +431,13 @@ func DecodeRoom(r stream.Record) (*bus.Room, error) {
 }
 
 // DecodeMember decodes and validates a membership record, and checks that it is stored under the right key.
-func DecodeMember(r stream.Record) (*bus.Membership, error) {
+func DecodeMember(r stream.Record) (*record.Membership, error) {
 	return decodeMember(r, func(string) bool { return false })
 }
 
 // decodeMember decodes and validates a membership record, and checks that it matches its key, "<room>.<user key in
 // hex>". Validating the user's key is expensive, so that step is skipped if isValidated returns true for it.
-func decodeMember(r stream.Record, isValidated func(user string) bool) (*bus.Membership, error) {
+func decodeMember(r stream.Record, isValidated func(user string) bool) (*record.Membership, error) {
 	room, user, ok := strings.Cut(r.Key, ".")
 	id, err := bus.ParseRoomID(room)
 	if !ok || err != nil {
@@ -454,7 +455,7 @@ func decodeMember(r stream.Record, isValidated func(user string) bool) (*bus.Mem
 	}
 
 	var stored struct {
-		bus.Membership
+		record.Membership
 		User string `json:"user"` // shadows Membership.User, to compare the text with r.Key, which is already validated
 	}
 	if err := unmarshal(r, &stored); err != nil {

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 )
 
 // An unreadable record denies access to its own key and to no other.
@@ -52,7 +53,7 @@ func TestBrokenRecordDeniesItsOwnKeyOnly(t *testing.T) {
 func TestMisfiledMembershipGrantsNothing(t *testing.T) {
 	alice, bob := newKey(t), newKey(t)
 	of := func(k bus.UserKey) []byte {
-		return encode(t, bus.Membership{V: 1, Room: "ops", User: k, Role: bus.Owner, Status: bus.Present})
+		return encode(t, record.Membership{V: 1, Room: "ops", User: k, Role: bus.Owner, Status: bus.Present})
 	}
 	lowOrder := "01" + strings.Repeat("00", 31)
 	for name, c := range map[string]struct{ key, value string }{
@@ -96,7 +97,7 @@ func TestMisfiledMembershipGrantsNothing(t *testing.T) {
 func TestAccessListsOnlyActiveMemberships(t *testing.T) {
 	alice := newKey(t)
 	member := func(room bus.RoomID, role bus.RoomRole, s bus.MembershipStatus) []byte {
-		return encode(t, bus.Membership{V: 1, Room: room, User: alice, Role: role, Status: s})
+		return encode(t, record.Membership{V: 1, Room: room, User: alice, Role: role, Status: s})
 	}
 	room := func(id bus.RoomID, s bus.RoomStatus) []byte {
 		return encode(t, bus.Room{V: 1, ID: id, Status: s, Creator: alice})
@@ -136,16 +137,16 @@ func TestTemporaryMembershipExpiresWithoutWrite(t *testing.T) {
 	end := v.T.Add(8 * time.Hour)
 	before := v.T.Add(-time.Hour)
 	for name, m := range map[string]struct {
-		bus.Membership
-		want bus.Membership
+		record.Membership
+		want record.Membership
 	}{
-		"new":    {bus.Membership{Role: bus.Writer, Status: bus.Present}, bus.Membership{Role: bus.Writer, Status: bus.Removed, RemovedAt: &end}},
-		"reader": {bus.Membership{Role: bus.Owner, Status: bus.Present, Afterwards: bus.Reader}, bus.Membership{Role: bus.Reader, Status: bus.Present}},
+		"new":    {record.Membership{Role: bus.Writer, Status: bus.Present}, record.Membership{Role: bus.Writer, Status: bus.Removed, RemovedAt: &end}},
+		"reader": {record.Membership{Role: bus.Owner, Status: bus.Present, Afterwards: bus.Reader}, record.Membership{Role: bus.Reader, Status: bus.Present}},
 		"removed": {
-			bus.Membership{Role: bus.Writer, Status: bus.Removed, RemovedAt: &before},
-			bus.Membership{Role: bus.Writer, Status: bus.Removed, RemovedAt: &before},
+			record.Membership{Role: bus.Writer, Status: bus.Removed, RemovedAt: &before},
+			record.Membership{Role: bus.Writer, Status: bus.Removed, RemovedAt: &before},
 		},
-		"invited": {bus.Membership{Role: bus.Writer, Status: bus.Invited}, bus.Membership{Role: bus.Writer, Status: bus.Declined}},
+		"invited": {record.Membership{Role: bus.Writer, Status: bus.Invited}, record.Membership{Role: bus.Writer, Status: bus.Declined}},
 	} {
 		k := newKey(t)
 		put(t, v, 1, k.Hex(), encode(t, goodUser(k, bus.Handle(name))))
@@ -188,14 +189,14 @@ func TestNarrowedSince(t *testing.T) {
 	alice, began := newKey(t), time.Date(2026, 11, 23, 12, 0, 0, 0, time.UTC)
 	before, after := began.Add(-time.Minute), began.Add(time.Minute)
 	const archivedBefore bus.RoomStatus = "archived with the record of when"
-	m := func(role bus.RoomRole, removed *time.Time) bus.Membership {
-		m := bus.Membership{V: 1, Room: "ops", User: alice, Role: role, Status: bus.Present, RemovedAt: removed}
+	m := func(role bus.RoomRole, removed *time.Time) record.Membership {
+		m := record.Membership{V: 1, Room: "ops", User: alice, Role: role, Status: bus.Present, RemovedAt: removed}
 		if removed != nil {
 			m.Status = bus.Removed
 		}
 		return m
 	}
-	invited := func(removed *time.Time) bus.Membership {
+	invited := func(removed *time.Time) record.Membership {
 		m := m(bus.Writer, removed)
 		m.Status = bus.Invited
 		return m
@@ -250,14 +251,14 @@ func TestKnownSince(t *testing.T) {
 	r.Put(1, access.RoomKey("ops"), encode(t, room))
 	r.T = began.Add(time.Second)
 	r.Put(2, access.MemberKey("ops", owner), encode(t,
-		bus.Membership{V: 1, Room: "ops", User: owner, Role: bus.Owner, Status: bus.Present}))
+		record.Membership{V: 1, Room: "ops", User: owner, Role: bus.Owner, Status: bus.Present}))
 	if got := access.OldestRecordTime(r.State(), "ops"); !got.Equal(began) {
 		t.Errorf("new: since %s", got)
 	}
 	r.T = began.Add(time.Hour)
 	r.Put(3, access.RoomKey("ops"), encode(t, room))
 	r.Put(4, access.MemberKey("ops2", owner), encode(t,
-		bus.Membership{V: 1, Room: "ops2", User: owner, Role: bus.Owner, Status: bus.Present}))
+		record.Membership{V: 1, Room: "ops2", User: owner, Role: bus.Owner, Status: bus.Present}))
 	if got := access.OldestRecordTime(r.State(), "ops"); !got.Equal(began.Add(time.Second)) {
 		t.Errorf("changed: since %s", got)
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // This file has the rules for memberships that are limited to some topics, which are those with bus.TopicPermissions.
@@ -50,7 +51,7 @@ func MayReadSubject(topics *bus.TopicPermissions, id bus.RoomID, subject string)
 	}
 
 	// Stored subjects have the form "store.<room>.<sender>.<topic>".
-	rest, inRoom := strings.CutPrefix(subject, strings.TrimSuffix(bus.StoreSubscribe(id), ">"))
+	rest, inRoom := strings.CutPrefix(subject, strings.TrimSuffix(protocol.StoreSubscribe(id), ">"))
 	sender, topic, _ := strings.Cut(rest, ".")
 	return inRoom && sender != ">" && topics.MaySubscribe(topic) // ">" in the sender's place would match every topic
 }
@@ -71,8 +72,8 @@ func MayConsume(topics *bus.TopicPermissions, id bus.RoomID, filter string, filt
 }
 
 // withTopicRules appends the NATS permissions of g, a room membership that is limited to some topics, to publish and
-// subscribe, and returns both. It deliberately omits two subjects: bus.RoomReply, on which writers acknowledge shared
-// consumers and respond anonymously, and bus.StreamHeadSubject, which reveals when others publish.
+// subscribe, and returns both. It deliberately omits two subjects: protocol.RoomReply, on which writers acknowledge shared
+// consumers and respond anonymously, and protocol.StreamHeadSubject, which reveals when others publish.
 func (g Grant) withTopicRules(publish, subscribe []bus.SubjectRule, a *Access) (_, _ []bus.SubjectRule) {
 	if g.Role.Rank() == 0 { // an unknown role grants nothing
 		return publish, subscribe
@@ -83,7 +84,7 @@ func (g Grant) withTopicRules(publish, subscribe []bus.SubjectRule, a *Access) (
 	}
 	for _, pattern := range g.Topics.Publish {
 		if g.Role.MayPublish() {
-			publish = append(publish, rule(bus.RoomSubject(g.Room, a.User.Key, pattern)))
+			publish = append(publish, rule(protocol.RoomSubject(g.Room, a.User.Key, pattern)))
 		}
 	}
 
@@ -91,13 +92,13 @@ func (g Grant) withTopicRules(publish, subscribe []bus.SubjectRule, a *Access) (
 	// non-durable), the feed of stored messages, and requests, which only writers may answer.
 	for _, pattern := range g.Topics.Readable(">") {
 		if g.hasPlainSubjects() {
-			subscribe = g.subscribeRules(subscribe, bus.RoomTopicSubscribe(g.Room, pattern), a.User.Key)
+			subscribe = g.subscribeRules(subscribe, protocol.RoomTopicSubscribe(g.Room, pattern), a.User.Key)
 		}
 		if g.Durable {
-			subscribe = g.subscribeRules(subscribe, bus.FeedTopicSubscribe(g.Room, pattern), a.User.Key)
+			subscribe = g.subscribeRules(subscribe, protocol.FeedTopicSubscribe(g.Room, pattern), a.User.Key)
 		}
 		if a.Gateway && g.Role.MayPublish() {
-			subscribe = append(subscribe, rule(bus.RequestTopicSubscribe(g.Room, pattern)))
+			subscribe = append(subscribe, rule(protocol.RequestTopicSubscribe(g.Room, pattern)))
 		}
 	}
 	return publish, subscribe

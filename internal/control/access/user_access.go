@@ -1,10 +1,13 @@
 package access
 
-import "unibus.internal/bus"
+import (
+	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
+)
 
-// UserAccess summarizes what user u can access, as input for bus.ConsequencesOf. The rooms are those that u's key has
+// UserAccess summarizes what user u can access, as input for impact.ConsequencesOf. The rooms are those that u's key has
 // in s, and the rest comes from u itself. It leaves Seen empty: see SeenBy.
-func UserAccess(s State, u bus.User) bus.UserAccess {
+func UserAccess(s State, u record.User) bus.UserAccess {
 	_, revision, _ := s.User(u.Key)
 	out := bus.UserAccess{User: s.UserInfo(UserRevision{u, revision}), Grants: GrantInfos(u, s.Now, false /* includeEnded */)}
 	if a, _ := s.Access(u.Key); a != nil { // an unreadable record gives no room

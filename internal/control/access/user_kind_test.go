@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 func describeKind(k bus.UserKind) string {
@@ -26,20 +27,20 @@ func describeKind(k bus.UserKind) string {
 
 // Each kind of user may do exactly this, and the API's description of a user gives the same kind as their record.
 func TestUserKinds(t *testing.T) {
-	enrolled, account := &bus.Enrollment{Invite: "0123"}, new(bus.Account)
+	enrolled, account := &record.Enrollment{Invite: "0123"}, new(bus.Account)
 	for name, c := range map[string]struct {
-		user bus.User
+		user record.User
 		want string
 	}{
-		"person":         {bus.User{Role: bus.Member}, "changed connects joins paged pruned"},
-		"machine":        {bus.User{Role: bus.Member, Machine: true}, "changed connects joins machine pruned responds"},
-		"single sign-on": {bus.User{Role: bus.Admin, Account: account}, "changed connects joins paged sso"},
-		"hook":           {bus.User{Role: bus.Member, Hook: &bus.Hook{Room: "ops", Name: "ci"}}, "hook"},
+		"person":         {record.User{Role: bus.Member}, "changed connects joins paged pruned"},
+		"machine":        {record.User{Role: bus.Member, Machine: true}, "changed connects joins machine pruned responds"},
+		"single sign-on": {record.User{Role: bus.Admin, Account: account}, "changed connects joins paged sso"},
+		"hook":           {record.User{Role: bus.Member, Hook: &record.Hook{Room: "ops", Name: "ci"}}, "hook"},
 
-		"host":             {bus.User{Role: bus.Member, Enrollment: enrolled, Machine: true}, "changed connects host joins machine reclaimed responds"},
-		"unmarked host":    {bus.User{Role: bus.Member, Enrollment: enrolled}, "changed connects host joins paged reclaimed"},
-		"host made admin":  {bus.User{Role: bus.Admin, Enrollment: enrolled, Machine: true}, "changed connects joins machine pruned responds"},
-		"host has sign-on": {bus.User{Role: bus.Member, Enrollment: enrolled, Account: account}, "changed connects joins paged sso"},
+		"host":             {record.User{Role: bus.Member, Enrollment: enrolled, Machine: true}, "changed connects host joins machine reclaimed responds"},
+		"unmarked host":    {record.User{Role: bus.Member, Enrollment: enrolled}, "changed connects host joins paged reclaimed"},
+		"host made admin":  {record.User{Role: bus.Admin, Enrollment: enrolled, Machine: true}, "changed connects joins machine pruned responds"},
+		"host has sign-on": {record.User{Role: bus.Member, Enrollment: enrolled, Account: account}, "changed connects joins paged sso"},
 	} {
 		if got := describeKind(c.user.Kind()); got != c.want {
 			t.Errorf("%s: %s, want %s", name, got, c.want)

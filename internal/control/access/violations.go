@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // This file finds grants from earlier releases that break two newer rules: nobody can grant more access than they
@@ -158,7 +159,7 @@ func (f *violationFinder) checkGrantTo(room bus.Room) (isSuspect bool) {
 //
 // Rotating a user's key copies their memberships to the new key. Earlier releases set AddedBy in each copy to
 // whoever performed the rotation, who is also recorded as the new key's CreatedBy.
-func (f *violationFinder) originalGrant(m bus.Membership) bus.Membership {
+func (f *violationFinder) originalGrant(m record.Membership) record.Membership {
 	history := f.membershipHistory(m) // newest first
 	for _, copied := range history[:len(history)-1] {
 		// If the two fields differ, the rotation didn't overwrite AddedBy.
@@ -177,7 +178,7 @@ func (f *violationFinder) originalGrant(m bus.Membership) bus.Membership {
 //  3. A single sign-on user gave it to themselves permanently.
 //  4. It outlasts the access of the user who granted it (the grantor).
 //  5. It is a permanent ownership, granted by somebody who was an owner only through a single sign-on group.
-func (f *violationFinder) checkMembership(room bus.Room, m bus.Membership, isGrantToSuspect bool) {
+func (f *violationFinder) checkMembership(room bus.Room, m record.Membership, isGrantToSuspect bool) {
 	if m.Status != bus.Present && m.Status != bus.Invited {
 		return
 	}
@@ -296,7 +297,7 @@ func (f *violationFinder) wasRevivedByKeyRotation(creator string, grantedAt, use
 // A read token must stop for good when the access of its holder, the user who was shown the secret, is interrupted.
 // Earlier releases lost track of the interruption when the holder got a new key. The token then worked again, until the
 // cluster was upgraded.
-func (f *violationFinder) checkReadToken(hookUser bus.User) {
+func (f *violationFinder) checkReadToken(hookUser record.User) {
 	for _, secret := range hookUser.Hook.ValidSecrets(f.Now) {
 		// Webhooks (Reads is false) don't depend on their holder, so they never match. holder is needed only for the
 		// message.
@@ -312,7 +313,7 @@ func (f *violationFinder) checkReadToken(hookUser bus.User) {
 
 // checkUser records a Violation if u's access outlasts that of the user who last granted it. That is whoever most recently
 // registered u, rotated their key, made them an admin, or set their expiry.
-func (f *violationFinder) checkUser(u bus.User) {
+func (f *violationFinder) checkUser(u record.User) {
 	person := f.Person(u.Key)
 
 	// Find the most recent grant, starting with the user's registration.

@@ -8,28 +8,29 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 )
 
 // level7Fixture has records as level 7 stored them. An hour ago Ann, an admin whose access expires tomorrow, could have
 // granted something to Bob, who owns the room mine. The operator created everything else.
 type level7Fixture struct {
-	ann, bob     bus.User
+	ann, bob     record.User
 	ops          bus.Room
-	annIn, bobIn bus.Membership
+	annIn, bobIn record.Membership
 	audit        []bus.AuditEntry
 	now          time.Time
 }
 
 func (l *level7Fixture) at(hours time.Duration) *time.Time { return new(l.now.Add(hours * time.Hour)) }
 
-func (l *level7Fixture) addAuditEntry(hours time.Duration, actor string, user bus.User, detail string) {
+func (l *level7Fixture) addAuditEntry(hours time.Duration, actor string, user record.User, detail string) {
 	l.audit = append(l.audit, bus.AuditEntry{At: *l.at(hours), Actor: actor, User: user.Key.NKey(), Detail: detail})
 }
 
 func TestViolations(t *testing.T) {
 	const remove, unset = "unibusctl room remove ops bob", "unibusctl room set ops --grant-to ''"
 	added := func(l *level7Fixture) { l.bobIn.AddedBy = l.ann.Key.NKey() }
-	account := func(u *bus.User, now time.Time) {
+	account := func(u *record.User, now time.Time) {
 		u.Account = &bus.Account{Issuer: "https://id.example", Client: "unibus", Subject: "s", SignedInAt: now, SeenAt: now}
 	}
 	for name, c := range map[string]struct {
@@ -86,11 +87,11 @@ func TestViolations(t *testing.T) {
 		l := &level7Fixture{ann: goodUser(newKey(t), "ann"), bob: goodUser(newKey(t), "bob"), now: v.T}
 		l.ann.Role, l.ann.ExpiresAt, l.bob.CreatedAt = bus.Admin, l.at(24), *l.at(-1)
 		l.ops = bus.Room{V: 1, ID: "ops", Status: bus.RoomActive, Creator: l.ann.Key}
-		l.annIn = bus.Membership{
+		l.annIn = record.Membership{
 			V: 1, Room: "ops", User: l.ann.Key, Role: bus.Owner, Status: bus.Present,
 			AddedAt: *l.at(-3), AddedBy: "direct",
 		}
-		l.bobIn = bus.Membership{
+		l.bobIn = record.Membership{
 			V: 1, Room: "ops", User: l.bob.Key, Role: bus.Writer, Status: bus.Present,
 			AddedAt: *l.at(-1), AddedBy: "direct",
 		}

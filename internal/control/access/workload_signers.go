@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -52,7 +53,7 @@ func readSigner(text string) Signer {
 
 // IsSignerWithdrawn reports whether the key that signed the token of u's workload session is no longer among its
 // issuer's keys. It returns false if the session records no key.
-func (s State) IsSignerWithdrawn(u bus.User, session WorkloadSession) bool {
+func (s State) IsSignerWithdrawn(u record.User, session WorkloadSession) bool {
 	if session.Signer.Fingerprint == "" {
 		return false
 	}
@@ -64,7 +65,7 @@ func (s State) IsSignerWithdrawn(u bus.User, session WorkloadSession) bool {
 }
 
 // hasLostSigner reports whether u's connection must be closed because the key that signed its token was withdrawn.
-func (s State) hasLostSigner(u bus.User, session Session) bool {
+func (s State) hasLostSigner(u record.User, session Session) bool {
 	workload := session.Login.Workload
 	login, exists := u.WorkloadLogin(workload.ID)
 	if !exists { // the login itself has ended or hasn't arrived here yet, which Exceeds tells apart

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -73,7 +74,7 @@ func (s State) WorkloadLogins() (all []bus.WorkloadInfo) {
 	return all
 }
 
-func workloadInfos(u bus.User, now time.Time) (infos []bus.WorkloadInfo) {
+func workloadInfos(u record.User, now time.Time) (infos []bus.WorkloadInfo) {
 	for _, w := range u.WorkloadLogins() {
 		infos = append(infos, u.WorkloadInfo(w, now))
 	}
@@ -83,11 +84,11 @@ func workloadInfos(u bus.User, now time.Time) (infos []bus.WorkloadInfo) {
 // hasHandle reports whether u is the record that owns its username. It is false for a replaced key, and for a new key
 // that hasn't taken over yet. The records of such keys have copies of the workload logins, and a revocation doesn't
 // affect those copies.
-func (s State) hasHandle(u bus.User) bool { return s.handleRank(u) >= 2 }
+func (s State) hasHandle(u record.User) bool { return s.handleRank(u) >= 2 }
 
 // WorkloadByAudience returns the workload login that a platform token's audience selects, and the machine user that it
 // belongs to. The login may no longer be valid, but if several match, a valid one is preferred.
-func (s State) WorkloadByAudience(audience string) (machine bus.User, login bus.WorkloadLogin, ok bool) {
+func (s State) WorkloadByAudience(audience string) (machine record.User, login bus.WorkloadLogin, ok bool) {
 	for e := range withPrefix(s.table.audiences, audience+" ") {
 		for _, candidate := range e.user.WorkloadLogins() {
 			isPreferred := !ok || e.user.WorkloadEnd(candidate, s.Now) == "" // WorkloadEnd is "" for a valid login
@@ -135,7 +136,7 @@ func readWorkloadTag(text string) (w WorkloadSession) {
 
 // workloadRejection returns why the platform token in login doesn't work for u at now, as a short label for logs and
 // metrics. It returns "" if the token works.
-func workloadRejection(u bus.User, login Login, now time.Time) (reason string) {
+func workloadRejection(u record.User, login Login, now time.Time) (reason string) {
 	workload, ok := u.WorkloadLogin(login.Workload.ID)
 	switch {
 	// The workload login was removed, moved to another account or is no longer valid (WorkloadEnd returns the reason).

@@ -69,7 +69,7 @@ type Admin interface {
 	// The secret is returned only once.
 	CreateHook(ctx context.Context, id bus.RoomID, h bus.NewHook) (bus.HookCreated, error)
 	// RenewHook gives a hook a new secret. The old one stays valid for
-	// bus.HookOverlap. If ttl is nil, the new secret is valid for as long as the old
+	// record.HookOverlap. If ttl is nil, the new secret is valid for as long as the old
 	// one was.
 	RenewHook(ctx context.Context, id bus.RoomID, name bus.HookName, ttl *time.Duration) (bus.HookCreated, error)
 	RevokeHook(ctx context.Context, id bus.RoomID, name bus.HookName) (bus.Change, error)

@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -123,7 +124,7 @@ func (s leftoverSet) addPersonalInvite(invite bus.InviteInfo, now time.Time) {
 
 // addUser adds u's grants, valid login tokens and default account to the entries of their application accounts. The
 // single sign-on groups must have been added before.
-func (s leftoverSet) addUser(state access.State, u bus.User) {
+func (s leftoverSet) addUser(state access.State, u record.User) {
 	grants := access.GrantInfos(u, state.Now, true /* include ended grants */)
 	for _, g := range grants {
 		switch leftovers := s.entry(g.Account); {
@@ -157,7 +158,7 @@ func (s leftoverSet) addUser(state access.State, u bus.User) {
 
 // accountsNamedBy returns the application accounts of u's stored grants, login tokens and workload logins, including
 // those that don't work now.
-func accountsNamedBy(u bus.User) (accounts []bus.AppAccount) {
+func accountsNamedBy(u record.User) (accounts []bus.AppAccount) {
 	for _, g := range u.AccountGrants() {
 		accounts = append(accounts, g.Account)
 	}

@@ -11,9 +11,11 @@ import (
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/impact"
+	"unibus.internal/internal/control/record"
 )
 
-// This file uses bus.ConsequencesOf to describe the changes that Live makes, for their results and for the audit log.
+// This file uses impact.ConsequencesOf to describe the changes that Live makes, for their results and for the audit log.
 
 // UserAccess returns a user's current access, and the credentials of others that they have created or seen.
 func (l *Live) UserAccess(ctx context.Context, user string) (bus.UserAccess, error) {
@@ -72,7 +74,7 @@ func (l *Live) recordChange(
 			before.User.Status = after.User.Status
 		}
 
-		result.Consequences = new(bus.ConsequencesOf(before, after, stateBefore.Now))
+		result.Consequences = new(impact.ConsequencesOf(before, after, stateBefore.Now))
 		if action == audit.AccountGrant {
 			entry.Detail = describeGrant(after, account, *result.Consequences, stateBefore.Now)
 		}
@@ -83,7 +85,7 @@ func (l *Live) recordChange(
 
 // userBeforeAndAfter returns the record of the audit entry's user before and after a change. ok is false if they can't
 // be determined.
-func userBeforeAndAfter(stateBefore, stateAfter access.State, entry bus.AuditEntry, res change.Result) (oldUser, newUser bus.User, ok bool) {
+func userBeforeAndAfter(stateBefore, stateAfter access.State, entry bus.AuditEntry, res change.Result) (oldUser, newUser record.User, ok bool) {
 	// Prefer the records in res, because the two states may also differ by another admin's change.
 	if res.NewUser.Handle != "" {
 		return res.OldUser, res.NewUser, true
@@ -103,7 +105,7 @@ func userBeforeAndAfter(stateBefore, stateAfter access.State, entry bus.AuditEnt
 // shouldListSeenCredentials reports whether the result of a change should list the secrets of others that the changed
 // user has created or seen. An admin needs that list when the user may have lost access, because those secrets may have
 // to be replaced. isRepeated says that the same change had been made before.
-func (l *Live) shouldListSeenCredentials(action string, oldUser, newUser bus.User, isRepeated bool) bool {
+func (l *Live) shouldListSeenCredentials(action string, oldUser, newUser record.User, isRepeated bool) bool {
 	switch action {
 	// An edit matters only if it changed the role or the expiry. For a repeated edit, the two records are equal and
 	// don't show what it changed the first time, so assume that it mattered.
@@ -162,7 +164,7 @@ func describeGrant(after bus.UserAccess, account bus.AppAccount, consequences bu
 		// term then appears in the diff as an addition. So would each subject pattern, which parts[1] already
 		// describes, so remove the patterns from this copy first.
 		grant.AccountRights = bus.AccountRights{Mode: bus.AccountPatterns}
-		for _, diff := range bus.ConsequencesOf(bus.UserAccess{}, bus.UserAccess{Grants: []bus.GrantInfo{grant}}, now).Grants {
+		for _, diff := range impact.ConsequencesOf(bus.UserAccess{}, bus.UserAccess{Grants: []bus.GrantInfo{grant}}, now).Grants {
 			parts = append(parts, diff.Added...)
 		}
 	}
@@ -207,7 +209,7 @@ func withEndedTokens(detail string, tokens []bus.LoginTokenInfo) string {
 
 // describeExpiredGrants returns the audit log's description of the expiry of u's grants for these application accounts.
 // It says what access u still has there at now, and which login tokens and workload logins the expiry has invalidated.
-func describeExpiredGrants(u bus.User, accounts []bus.AppAccount, now time.Time) string {
+func describeExpiredGrants(u record.User, accounts []bus.AppAccount, now time.Time) string {
 	// Start with the names, as in "account shop stats". Sprint gives "[shop stats]", and Trim removes the brackets.
 	text := "account " + strings.Trim(fmt.Sprint(accounts), "[]") // AuditEntry.IsAboutAccount parses this text
 	var endedLogins bus.Credentials

@@ -7,6 +7,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/hook"
 )
 
@@ -27,7 +28,7 @@ func (l *Live) CreateHook(ctx context.Context, id bus.RoomID, h bus.NewHook) (bu
 	if _, err := hook.Parse(h.Template); err != nil {
 		return bus.HookCreated{}, err
 	}
-	key := bus.RandomPublicKey()
+	key := record.RandomPublicKey()
 	return l.recordSecretChange(ctx, audit.HookCreate, id, key, hookAuditDetail(h.Name, h.Reads), func() (bus.HookCreated, error) {
 		return l.Store.CreateHook(ctx, id, key, h)
 	})

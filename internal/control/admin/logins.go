@@ -10,6 +10,7 @@ import (
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 )
 
 // GrantAccount lets a user connect to an application account, or changes their grant. It rejects an account that the
@@ -133,7 +134,7 @@ func (l *Live) Grants(_ context.Context, q bus.GrantQuery) ([]bus.GrantInfo, err
 }
 
 // usersWithLogins returns the given user or, if user is empty, all users who may have grants or login tokens.
-func usersWithLogins(state access.State, user string) ([]bus.User, error) {
+func usersWithLogins(state access.State, user string) ([]record.User, error) {
 	if user == "" {
 		return state.UsersWithLogins(), nil
 	}
@@ -141,7 +142,7 @@ func usersWithLogins(state access.State, user string) ([]bus.User, error) {
 	if err != nil {
 		return nil, err
 	}
-	return []bus.User{u}, nil
+	return []record.User{u}, nil
 }
 
 // CreateLoginToken creates a login token for a user. Its secret is returned only once.
@@ -162,7 +163,7 @@ func (l *Live) CreateLoginToken(ctx context.Context, user string, request bus.Ne
 		return created, err
 	}
 
-	secret, token := bus.GenerateLoginToken()
+	secret, token := record.GenerateLoginToken()
 	_, err = l.changeLogins(ctx, audit.TokenCreate, user, "token "+token.ID+" "+detail, func(k bus.UserKey) (res change.Result, err error) {
 		created.LoginTokenInfo, res, err = l.Store.AddLoginToken(ctx, k, token, request)
 		return res, err

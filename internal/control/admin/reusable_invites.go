@@ -10,6 +10,7 @@ import (
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/impact"
 )
 
 // ReusableInvites has the operations that only reusable invites have. [Admin] creates, lists and withdraws them. [Live] and
@@ -109,7 +110,7 @@ func (l *Live) Enroll(ctx context.Context, plan *change.EnrollmentPlan) (bus.Cha
 		before := access.UserAccess(state, former)
 		after := before
 		after.User.SignPub = l.caller.Key
-		entry.Detail = withEndedTokens(entry.Detail, bus.ConsequencesOf(before, after, state.Now).Ended.Tokens)
+		entry.Detail = withEndedTokens(entry.Detail, impact.ConsequencesOf(before, after, state.Now).Ended.Tokens)
 	}
 
 	return l.Record(ctx, action, entry, func() (bus.Change, error) { return l.toChange(l.Store.Enroll(ctx, plan)) })

@@ -8,6 +8,7 @@ import (
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 )
 
 // DepartedUsers returns the revoked, suspended and expired users who may know a working credential, sorted by username.
@@ -66,7 +67,7 @@ func (l *Live) RotateLoginToken(ctx context.Context, id string, request bus.Toke
 		detail += ", for account " + string(old.Account)
 	}
 
-	var written bus.User
+	var written record.User
 	result, err := l.changeLogins(ctx, audit.TokenRotate, owner.Key.NKey(), detail, func(k bus.UserKey) (change.Result, error) {
 		res, err := l.Store.RotateLoginToken(ctx, k, id, request)
 		written = res.NewUser

@@ -9,6 +9,7 @@ import (
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/ssorule"
 )
 
 // Accounts administers single sign-on (OIDC). [LiveAccounts] and client.Client implement it.
@@ -111,7 +112,7 @@ func overruledGroupGrants(state access.State, k bus.UserKey) (clauses []string) 
 		return nil
 	}
 
-	for _, loss := range sso.LossesOf(u.Account.Groups) {
+	for _, loss := range ssorule.LossesOf(sso.SSOSettings, u.Account.Groups) {
 		clauses = append(clauses, loss.String())
 	}
 	return clauses
@@ -128,7 +129,7 @@ func describeGroupConflicts(settings bus.SSOSettings) (text string) {
 		return ""
 	}
 
-	for loss := range settings.LossesOfPairs() {
+	for loss := range ssorule.LossesOfPairs(settings) {
 		if len(text) > maxLength {
 			return text + "; and more"
 		}

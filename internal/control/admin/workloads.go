@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 )
 
 // Issuers returns the registered issuers of workload tokens, sorted by name, each with its number of active workload
@@ -79,7 +80,7 @@ func (l *Live) SetWorkloadLogin(ctx context.Context, user, name string, rule bus
 		return bus.Change{}, err
 	}
 
-	var storedUser bus.User
+	var storedUser record.User
 	detail := fmt.Sprintf("workload login %.32s, %s", name, strings.Join(rule.Terms(), ", "))
 	result, err := l.changeLogins(ctx, audit.WorkloadSet, user, detail, func(k bus.UserKey) (change.Result, error) {
 		res, err := l.Store.SetWorkloadLogin(ctx, k, name, rule, replace)
@@ -105,7 +106,7 @@ func (l *Live) RevokeWorkloadLogin(ctx context.Context, user, name string) (bus.
 		}
 		user = l.View.State().Person(u.Key).Key.NKey() // Person resolves any of the user's keys to the newest
 
-		var storedUser bus.User
+		var storedUser record.User
 		result, err := l.changeLogins(ctx, audit.WorkloadRevoke, user, fmt.Sprintf("workload login %.32s", name), func(k bus.UserKey) (change.Result, error) {
 			res, err := l.Store.RevokeWorkloadLogin(ctx, k, name)
 			storedUser = res.NewUser

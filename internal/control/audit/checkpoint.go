@@ -11,7 +11,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -182,7 +182,7 @@ func SeedSigner(file string) Signer { return seedSigner(file) }
 type seedSigner string
 
 func (s seedSigner) PublicKey() (string, error) {
-	kp, err := bus.ReadSeed(string(s))
+	kp, err := userfile.ReadSeed(string(s))
 	if err != nil {
 		return "", err
 	}
@@ -191,7 +191,7 @@ func (s seedSigner) PublicKey() (string, error) {
 }
 
 func (s seedSigner) Sign(input []byte) ([]byte, error) {
-	kp, err := bus.ReadSeed(string(s))
+	kp, err := userfile.ReadSeed(string(s))
 	if err != nil {
 		return nil, err
 	}

@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // RequestAccess stores a user's request for temporary access to a room, in the user's own record. It behaves the same
@@ -18,14 +19,14 @@ func RequestAccess(ctx context.Context, s *Store, userKey bus.UserKey, request b
 	}
 
 	// The callback edits the user's record, and returns whether it has changed anything.
-	res, err := s.updateUser(ctx, userKey, "asked", func(state access.State, user *bus.User) (bool, error) {
+	res, err := s.updateUser(ctx, userKey, "asked", func(state access.State, user *record.User) (bool, error) {
 		if err := checkUserMutable(*user); err != nil {
 			return false, err
 		}
 
 		// Expired requests are dropped, so they don't count toward the limit.
 		requests := slices.DeleteFunc(slices.Clone(user.Requests()), func(old bus.AccessRequest) bool {
-			return state.Now.Sub(old.At) >= bus.AccessRequestTTL
+			return state.Now.Sub(old.At) >= record.AccessRequestTTL
 		})
 
 		// Date the request. A request is void if it predates a change to the user's access, such as a suspension. So if
@@ -38,9 +39,9 @@ func RequestAccess(ctx context.Context, s *Store, userKey bus.UserKey, request b
 			return false, nil
 		}
 
-		if len(requests) >= bus.MaxAccessRequests {
+		if len(requests) >= record.MaxAccessRequests {
 			return false, bus.E(bus.Conflict, "you have asked for access %d times within %.0f hours, which is the limit: try again at %s",
-				len(requests), bus.AccessRequestTTL.Hours(), formatExpiry(new(requests[0].At.Add(bus.AccessRequestTTL))))
+				len(requests), record.AccessRequestTTL.Hours(), formatExpiry(new(requests[0].At.Add(record.AccessRequestTTL))))
 		}
 
 		requests = append(requests, request)
@@ -80,7 +81,7 @@ func joinedRoomSince(state access.State, k bus.UserKey, request bus.AccessReques
 // the room exists.
 func DenyAccess(ctx context.Context, s *Store, id bus.RoomID, userKey bus.UserKey) (Result, error) {
 	// "refused" only labels the result. The request is marked, and stays in the user's list of requests (Asks).
-	res, err := s.updateUser(ctx, userKey, "refused", func(_ access.State, u *bus.User) (changed bool, err error) {
+	res, err := s.updateUser(ctx, userKey, "refused", func(_ access.State, u *record.User) (changed bool, err error) {
 		requests := slices.Clone(u.Requests())
 		for i := range requests {
 			if r := &requests[i]; r.Room == id {

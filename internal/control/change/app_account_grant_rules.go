@@ -7,6 +7,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
+	"unibus.internal/internal/control/ssorule"
 	"unibus.internal/internal/control/transition"
 )
 
@@ -20,7 +22,7 @@ const maxGrantsInSequence = 4
 // grantAccount returns user with the requested change to their grant for an application account. grantor is the admin
 // who makes the change. It returns an error if the change is invalid, gives access that it doesn't name, or gives more
 // access than grantor may give.
-func grantAccount(state access.State, grantor string, user bus.User, account bus.AppAccount, request bus.GrantChange) (bus.User, error) {
+func grantAccount(state access.State, grantor string, user record.User, account bus.AppAccount, request bus.GrantChange) (record.User, error) {
 	if err := checkUserMutable(user); err != nil {
 		return user, err
 	}
@@ -69,11 +71,11 @@ func grantAccount(state access.State, grantor string, user bus.User, account bus
 
 // GrantFlags returns the flags of "unibusctl account grant" that name g's permissions, connection limit and expiry, for
 // use in a hint.
-func GrantFlags(g bus.AccountGrant) []string { return transition.GrantFlags(g) }
+func GrantFlags(g record.AccountGrant) []string { return transition.GrantFlags(g) }
 
 // suggestedGrantFlags returns the flags of "unibusctl account grant" for a hint, if user needs an application account
 // and has no access to it.
-func suggestedGrantFlags(state access.State, user bus.User, account bus.AppAccount) []string {
+func suggestedGrantFlags(state access.State, user record.User, account bus.AppAccount) []string {
 	return transition.New("" /* author */, state.Now).SuggestedFlags(user, account)
 }
 
@@ -91,7 +93,7 @@ func checkGrantableAccounts(accounts []bus.AccountAccess) error {
 // returnToGroups returns user with only the access to account that their single sign-on groups give, dropping any
 // direct grant, limits or revocation. grantor is the admin who makes the change. If the change may widen the user's
 // access, it returns an error unless grantor is allowed to give access for that long.
-func returnToGroups(state access.State, grantor string, user bus.User, account bus.AppAccount) (bus.User, error) {
+func returnToGroups(state access.State, grantor string, user record.User, account bus.AppAccount) (record.User, error) {
 	if !user.Kind().UsesSSO() {
 		return user, bus.E(bus.Conflict, "%s does not use single sign-on, and so has no groups", user.Handle).
 			WithHint("unibusctl account revoke %s %s ends their access", account, user.Handle)
@@ -113,7 +115,7 @@ func returnToGroups(state access.State, grantor string, user bus.User, account b
 
 // revokeAccount returns user without access to an application account, even if their single sign-on groups give it.
 // revoker is recorded as the author of the change.
-func revokeAccount(state access.State, revoker string, user bus.User, account bus.AppAccount) (bus.User, error) {
+func revokeAccount(state access.State, revoker string, user record.User, account bus.AppAccount) (record.User, error) {
 	// Check that the user may be changed, except for a revoked user whose key hasn't been replaced (RotatedTo). Such a
 	// user can still lose an account, because a new key would inherit their grants.
 	if user.Status != bus.Revoked || user.RotatedTo != nil {
@@ -121,7 +123,7 @@ func revokeAccount(state access.State, revoker string, user bus.User, account bu
 			return user, err
 		}
 	}
-	if !slices.ContainsFunc(user.AccountGrants(), func(g bus.AccountGrant) bool { return g.Account == account }) {
+	if !slices.ContainsFunc(user.AccountGrants(), func(g record.AccountGrant) bool { return g.Account == account }) {
 		return user, bus.E(bus.NotFound, "%s has no grant for account %s", user.Handle, account).WithHint("unibusctl user show %s", user.Handle)
 	}
 
@@ -130,7 +132,7 @@ func revokeAccount(state access.State, revoker string, user bus.User, account bu
 
 // syncGroupGrants returns user with the application account grants that their single sign-on groups currently give.
 // actor is recorded as the author of the change.
-func syncGroupGrants(state access.State, user bus.User, actor string) bus.User {
+func syncGroupGrants(state access.State, user record.User, actor string) record.User {
 	transitions := transition.New(actor, state.Now)
 
 	// user.Account is the user's identity at the single sign-on provider, not an application account. A user who has
@@ -143,7 +145,7 @@ func syncGroupGrants(state access.State, user bus.User, actor string) bus.User {
 	if !user.Account.BelongsTo(sso.SSOSettings) { // the user's identity is from another provider
 		return user
 	}
-	return transitions.SetGroupGrants(user, sso.AccountsOf(user.Account.Groups))
+	return transitions.SetGroupGrants(user, ssorule.AccountsOf(sso.SSOSettings, user.Account.Groups))
 }
 
 // checkGrantsFit returns an error if one of user's application account grants is invalid, or if together they are too
@@ -152,7 +154,7 @@ func syncGroupGrants(state access.State, user bus.User, actor string) bus.User {
 // The size check, bus.ValidateAccountAccess, takes one set of permissions for each account. But a stored grant also
 // contains the follow-up grants that take over after it expires. So each grant is flattened into a stand-in of about
 // the same size, which is only measured, and never stored or used for access.
-func checkGrantsFit(user bus.User) error {
+func checkGrantsFit(user record.User) error {
 	const maxPlaceholderLength = 128 // of the dummy pattern that represents a preset
 	var sizeProxies []bus.AccountAccess
 
@@ -197,7 +199,7 @@ func checkGrantsFit(user bus.User) error {
 
 // checkHasNoRooms returns an error if user is in a room, and so cannot have a default account. Applications that use
 // rooms log in with only an nkey, and would land in the default account instead.
-func checkHasNoRooms(state access.State, user bus.User) error {
+func checkHasNoRooms(state access.State, user record.User) error {
 	userAccess, err := state.Access(user.Key)
 	if err != nil || userAccess == nil || len(userAccess.Rooms) == 0 {
 		return err
@@ -210,7 +212,7 @@ func checkHasNoRooms(state access.State, user bus.User) error {
 // hasLostLogin reports whether changing a user's record from oldUser to newUser may require closing one of their
 // connections: a grant was removed or changed, their key was disabled, or a login token or workload login stopped
 // working.
-func hasLostLogin(oldUser, newUser bus.User, now time.Time) bool {
+func hasLostLogin(oldUser, newUser record.User, now time.Time) bool {
 	for _, old := range oldUser.ValidGrants(now) {
 		if g, ok := newUser.GrantFor(old.Account, now); !ok || !g.Equal(old.AccountRights) {
 			return true

@@ -8,13 +8,14 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/transition"
 	"unibus.internal/internal/natsd/stream"
 )
 
-func rebuildHost(former bus.User, invited bus.AccountRights, now time.Time) bus.User {
-	c := transition.New(bus.InviteActor, now)
-	return c.GrantToHost(bus.User{}, []bus.AccountAccess{{Account: "shop", AccountRights: invited}}, former)
+func rebuildHost(former record.User, invited bus.AccountRights, now time.Time) record.User {
+	c := transition.New(record.InviteActor, now)
+	return c.GrantToHost(record.User{}, []bus.AccountAccess{{Account: "shop", AccountRights: invited}}, former)
 }
 
 // Rebuilding a host gives it no more than both its invite and its former key had.
@@ -33,11 +34,11 @@ func TestRebuiltHostKeepsLimitsOfGrants(t *testing.T) {
 		{had: "b.>"},
 		{had: "a.>", isRevoked: true},
 	} {
-		old := bus.AccountGrant{Account: "shop", AccountRights: allow(c.had)}
+		old := record.AccountGrant{Account: "shop", AccountRights: allow(c.had)}
 		if c.isRevoked {
 			old.EndedAt, old.RevokedBy = &now, "direct"
 		}
-		former := bus.User{}.WithAccountGrants([]bus.AccountGrant{old})
+		former := record.User{}.WithAccountGrants([]record.AccountGrant{old})
 		rebuilt := rebuildHost(former, allow("a.>"), now)
 		if got, _ := rebuilt.GrantFor("shop", now); strings.Join(got.Publish.Allow, "") != c.want {
 			t.Errorf("%+v: the new key has %+v", c, got)
@@ -48,13 +49,13 @@ func TestRebuiltHostKeepsLimitsOfGrants(t *testing.T) {
 // A user at the limit gets a new token in place of one that has ended, and never in place of one that works.
 func TestLoginTokenLimit(t *testing.T) {
 	state := access.NewTable(access.Keep{}).At(time.Now(), stream.NewestLevel)
-	u := bus.User{Key: bus.RandomPublicKey(), Status: bus.Active}
+	u := record.User{Key: record.RandomPublicKey(), Status: bus.Active}
 	add := func(n bus.NewLoginToken) (err error) {
-		_, token := bus.GenerateLoginToken()
+		_, token := record.GenerateLoginToken()
 		u, err = addLoginToken(state, u.Key.NKey(), u, token, n)
 		return err
 	}
-	for n := range bus.MaxLoginTokens {
+	for n := range record.MaxLoginTokens {
 		if err := add(bus.NewLoginToken{TTL: time.Duration(30-n) * time.Hour}); err != nil {
 			t.Fatal(err)
 		}
@@ -63,18 +64,18 @@ func TestLoginTokenLimit(t *testing.T) {
 		t.Errorf("one token too many: %v", err)
 	}
 	state.Now = state.Now.Add(11*time.Hour + time.Minute)
-	if err := add(bus.NewLoginToken{}); err != nil || countValidTokens(u, state.Now) != bus.MaxLoginTokens {
+	if err := add(bus.NewLoginToken{}); err != nil || countValidTokens(u, state.Now) != record.MaxLoginTokens {
 		t.Errorf("%d valid tokens after one has expired: %v", countValidTokens(u, state.Now), err)
 	}
 }
 
 // limitedUser returns a user whose grant for shop allows 5 connections, at level 10.
-func limitedUser(t *testing.T) (access.State, bus.User) {
+func limitedUser(t *testing.T) (access.State, record.User) {
 	t.Helper()
 	state := access.NewTable(access.Keep{}).At(time.Now(), stream.NewestLevel)
 	request := limitTo(5)
 	request.Rights = &bus.AccountRights{Mode: bus.AccountFull}
-	u, err := grantAccount(state, "direct", bus.User{Key: bus.RandomPublicKey(), Status: bus.Active}, "shop", request)
+	u, err := grantAccount(state, "direct", record.User{Key: record.RandomPublicKey(), Status: bus.Active}, "shop", request)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -94,7 +95,7 @@ func TestConnectionLimitStaysUnlessNamed(t *testing.T) {
 	}
 	subscribeOnly := bus.AccountRights{Mode: bus.AccountSubscribeOnly}
 	for name, c := range map[string]struct {
-		user   bus.User
+		user   record.User
 		change bus.GrantChange
 		want   bus.ConnectionLimit
 	}{
@@ -120,7 +121,7 @@ func TestConnectionLimitStaysUnlessNamed(t *testing.T) {
 // Whoever may not give a grant may lower its limit, and may not raise or remove it.
 func TestHigherConnectionLimitIsWider(t *testing.T) {
 	state, u := limitedUser(t)
-	formerAdmin := bus.RandomPublicKey().NKey()
+	formerAdmin := record.RandomPublicKey().NKey()
 	for limit, isAllowed := range map[bus.ConnectionLimit]bool{4: true, 5: true, 6: false, 0: false} {
 		if _, err := grantAccount(state, formerAdmin, u, "shop", limitTo(limit)); (err == nil) != isAllowed {
 			t.Errorf("%s: %v", limit, err)
@@ -129,8 +130,8 @@ func TestHigherConnectionLimitIsWider(t *testing.T) {
 }
 
 // groupMember returns a user of single sign-on whose group has shop in full.
-func groupMember() bus.User {
-	return bus.User{Key: bus.RandomPublicKey(), Status: bus.Active, Account: &bus.Account{}}.WithAccountGrants([]bus.AccountGrant{
+func groupMember() record.User {
+	return record.User{Key: record.RandomPublicKey(), Status: bus.Active, Account: &bus.Account{}}.WithAccountGrants([]record.AccountGrant{
 		{Account: "shop", Mode: bus.AccountFull, GrantedBy: bus.SSOActor},
 	})
 }
@@ -151,7 +152,7 @@ func TestConnectionLimitLeavesGroupGrant(t *testing.T) {
 func TestGrantsInSequenceAreBounded(t *testing.T) {
 	state := access.NewTable(access.Keep{}).At(time.Now(), stream.NewestLevel)
 	for patterns, want := range map[int]int{1: 4, 50: 2} {
-		u, accepted := bus.User{Key: bus.RandomPublicKey(), Status: bus.Active}, 0
+		u, accepted := record.User{Key: record.RandomPublicKey(), Status: bus.Active}, 0
 		for n := range 6 {
 			rights := bus.AccountRights{Mode: bus.AccountPatterns}
 			for i := range patterns {
@@ -176,14 +177,14 @@ func TestExceptionKeepsRevokedRights(t *testing.T) {
 	at := func(d time.Duration) access.State {
 		return access.NewTable(access.Keep{}).At(start.Add(d), stream.NewestLevel)
 	}
-	must := func(u bus.User, err error) bus.User {
+	must := func(u record.User, err error) record.User {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
 		}
 		return u
 	}
-	u := bus.User{Key: bus.RandomPublicKey(), Status: bus.Active}
+	u := record.User{Key: record.RandomPublicKey(), Status: bus.Active}
 	u = must(grantAccount(at(0), "direct", u, "shop", bus.GrantChange{Rights: &bus.AccountRights{Mode: bus.AccountSubscribeOnly}}))
 	u = must(revokeAccount(at(0), "direct", u, "shop"))
 	exception := bus.GrantChange{Rights: &bus.AccountRights{Mode: bus.AccountFull}, Expires: true, ExpiresAt: new(start.Add(time.Hour)), Temporary: true}

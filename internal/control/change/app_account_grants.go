@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/transition"
 )
 
@@ -21,7 +22,7 @@ func (s *Store) GrantAccount(ctx context.Context, account bus.AppAccount, userKe
 		return Result{}, err
 	}
 
-	return s.updateLogins(ctx, userKey, func(state access.State, user bus.User) (loginChange, error) {
+	return s.updateLogins(ctx, userKey, func(state access.State, user record.User) (loginChange, error) {
 		// Note what the user has now: whether they have a grant of their own, and which grant is in effect, which may
 		// come from a single sign-on group.
 		_, hadDirectGrant := user.OwnGrant(account, state.Now)
@@ -60,7 +61,7 @@ func (s *Store) GrantAccount(ctx context.Context, account bus.AppAccount, userKe
 }
 
 // describeGrantTerms describes what grant gives, as in "<permissions>, until <time>".
-func describeGrantTerms(grant bus.AccountGrant) string {
+func describeGrantTerms(grant record.AccountGrant) string {
 	terms := grant.String()
 	if grant.MaxConnections != 0 {
 		terms += ", " + grant.MaxConnections.String()
@@ -75,7 +76,7 @@ func describeGrantTerms(grant bus.AccountGrant) string {
 // their connections there. No single sign-on group gives the access back. A default account stays the default, so a
 // login with only the user's nkey is rejected.
 func (s *Store) RevokeAccount(ctx context.Context, account bus.AppAccount, k bus.UserKey) (Result, error) {
-	return s.updateLogins(ctx, k, func(state access.State, u bus.User) (loginChange, error) {
+	return s.updateLogins(ctx, k, func(state access.State, u record.User) (loginChange, error) {
 		next, err := revokeAccount(state, s.caller.Name, u, account)
 		return loginChange{
 			user: next, disconnect: true,
@@ -101,7 +102,7 @@ func (s *Store) ExpiredGrants() map[bus.UserKey][]bus.AppAccount {
 // ExpireGrants records the expiry of user k's grants, and confirms that their connections are closed. The expiry itself takes
 // effect in every service without a write.
 func (s *Store) ExpireGrants(ctx context.Context, k bus.UserKey) (Result, error) {
-	return s.updateLogins(ctx, k, func(state access.State, u bus.User) (loginChange, error) {
+	return s.updateLogins(ctx, k, func(state access.State, u record.User) (loginChange, error) {
 		next, _ := transition.ExpireGrants(u, state.Now)
 		return loginChange{user: next, summary: "expired grants of " + string(u.Handle), disconnect: true}, nil
 	})
@@ -109,8 +110,8 @@ func (s *Store) ExpireGrants(ctx context.Context, k bus.UserKey) (Result, error)
 
 // loginChange is the outcome of a decision about a user's grants, login tokens or workload logins.
 type loginChange struct {
-	user    bus.User // the record to write
-	summary string   // becomes Result.What
+	user    record.User // the record to write
+	summary string      // becomes Result.What
 	// alreadySummary becomes Result.What if the user is unchanged. The default is summary with the prefix "already_".
 	alreadySummary string
 	// disconnect makes updateLogins check every server for stale connections, even if nothing has changed. Repeating a
@@ -122,7 +123,7 @@ type loginChange struct {
 // decide returns, waits until the services have confirmed it, and closes the connections that are no longer allowed.
 // decide gets the user's current record, and is called again if the write conflicts with another.
 func (s *Store) updateLogins(
-	ctx context.Context, userKey bus.UserKey, decide func(state access.State, newUser bus.User) (loginChange, error),
+	ctx context.Context, userKey bus.UserKey, decide func(state access.State, newUser record.User) (loginChange, error),
 ) (Result, error) {
 	return s.withRetry(ctx, userKey.Hex(), func(a *Attempt) (Result, error) {
 		state, cond := a.beginUserWrite(ctx)

@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -114,7 +115,7 @@ func (b *batch) commitOnce(ctx context.Context, planned plannedWrite) error {
 //
 // It first waits for its turn among this process's writers that use the same queue name. All user records share one
 // compare-and-set, so hundreds of concurrent writers would otherwise mostly lose it.
-func (b *batch) commitUser(ctx context.Context, queue string, plan func(state access.State) (*bus.User, error)) error {
+func (b *batch) commitUser(ctx context.Context, queue string, plan func(state access.State) (*record.User, error)) error {
 	leaveQueue, err := b.lockKey(ctx, queue)
 	if err != nil {
 		return bus.E(bus.Unavailable, "this node is busy with other user changes; try again shortly").WithHint("repeat the command")

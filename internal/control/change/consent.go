@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 const (
@@ -29,7 +30,7 @@ func callerNeedingConsent(state access.State, c Caller, target bus.UserKey) (cal
 }
 
 // recentAdds returns the entries of adds that are within addLimitWindow of now, and so apply to the rate limit.
-func recentAdds(adds []bus.MemberAdd, now time.Time) (out []bus.MemberAdd) {
+func recentAdds(adds []record.MemberAdd, now time.Time) (out []record.MemberAdd) {
 	for _, a := range adds {
 		if now.Sub(a.At) < addLimitWindow {
 			out = append(out, a)
@@ -109,7 +110,7 @@ func (s *Store) SetConsent(ctx context.Context, k bus.UserKey, consent bus.Conse
 		return Result{}, err
 	}
 
-	return s.updateUser(ctx, k, "consent_given", func(_ access.State, u *bus.User) (bool, error) { // "consent_given" only labels the result
+	return s.updateUser(ctx, k, "consent_given", func(_ access.State, u *record.User) (bool, error) { // "consent_given" only labels the result
 		if err := checkUserMutable(*u); err != nil {
 			return false, err
 		}

@@ -12,6 +12,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/impact"
+	"unibus.internal/internal/control/record"
 )
 
 // describeUser returns what the API says about user k now.
@@ -38,7 +40,7 @@ func predictEnds(before bus.UserAccess, state access.State, k bus.UserKey) (ends
 	if u.IsReclaimed() && k != before.User.SignPub { // a rebuilt host inherits nothing
 		after.User.Status = bus.Revoked
 	}
-	ended := bus.ConsequencesOf(before, after, state.Now).Ended
+	ended := impact.ConsequencesOf(before, after, state.Now).Ended
 	for _, t := range ended.Tokens {
 		ends = append(ends, "token "+string(t.Ended)+" "+t.ID)
 	}
@@ -139,7 +141,7 @@ func TestEndedTokensStayEnded(t *testing.T) {
 		return errorOf(f.store.GrantAccount(f.ctx, "shop", k, bus.GrantChange{}))
 	}
 	rotate := func(f *fleet, k bus.UserKey) error {
-		return errorOf(f.store.RotateUser(f.ctx, k, bus.RandomPublicKey()))
+		return errorOf(f.store.RotateUser(f.ctx, k, record.RandomPublicKey()))
 	}
 	for name, c := range map[string]struct {
 		want     bus.TokenEnd
@@ -162,7 +164,7 @@ func TestEndedTokensStayEnded(t *testing.T) {
 			f := newFleet(t, 1)
 			host := f.addHost("web-1")
 			f.must(grant(f, host))
-			_, token := bus.GenerateLoginToken()
+			_, token := record.GenerateLoginToken()
 			_, _, err := f.store.AddLoginToken(f.ctx, host, token, bus.NewLoginToken{Account: "shop"})
 			f.must(err)
 			before := f.describeUser(t, host)
@@ -194,12 +196,12 @@ func TestMachinesSeenByAnAdmin(t *testing.T) {
 	f.addAdmin(ann)
 	keys := map[bus.Handle]bus.UserKey{}
 	for _, handle := range []bus.Handle{"kept", "replaced", "self-rotated", "revoked", "person"} {
-		keys[handle] = bus.RandomPublicKey()
+		keys[handle] = record.RandomPublicKey()
 		f.must(errorOf(f.storeFor(ann).AddUser(f.ctx, keys[handle], handle, bus.Member)))
 		f.must(errorOf(f.store.PatchUser(f.ctx, keys[handle], bus.UserPatch{Machine: new(handle != "person")})))
 	}
 	rotate := func(by *change.Store, k bus.UserKey) bus.UserKey {
-		next := bus.RandomPublicKey()
+		next := record.RandomPublicKey()
 		f.must(errorOf(by.RotateUser(f.ctx, k, next)))
 		return next
 	}

@@ -1,10 +1,13 @@
 package change
 
-import "unibus.internal/bus"
+import (
+	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
+)
 
 // checkDisabledKey returns an error if changing oldUser to newUser would leave the user with a disabled key that they
 // can't do without. Only a machine user who isn't an admin and doesn't use single sign-on may have their key disabled.
-func checkDisabledKey(oldUser, newUser bus.User) error {
+func checkDisabledKey(oldUser, newUser record.User) error {
 	switch {
 	case !newUser.KeyDisabled:
 		return nil

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/transition"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -163,7 +164,7 @@ func (s *Store) Enroll(ctx context.Context, plan *EnrollmentPlan) (Result, error
 // admin who is responsible for the invite. So once a revocation of that admin returns, no host can join.
 func inviteAsCaller(invite access.ReusableInvite) Caller {
 	admin, _ := bus.ParseUserKey(invite.CreatedBy) // the zero key for an operator
-	return Caller{Name: bus.InviteActor, Key: admin, Check: func(state access.State) error {
+	return Caller{Name: record.InviteActor, Key: admin, Check: func(state access.State) error {
 		current, _, _ := access.InviteByID(state, invite.ID)
 		if reason := invalidatedReason(state, current); reason != "" {
 			return invalidInviteError(reason)
@@ -213,7 +214,7 @@ func (b *batch) registerHost(ctx context.Context, plan *EnrollmentPlan) error {
 
 	// Decide again on the latest state. If the key has been enrolled meanwhile, the nil record means that nothing is
 	// written.
-	err = b.commitUser(ctx, enrollmentQueue, func(state access.State) (*bus.User, error) {
+	err = b.commitUser(ctx, enrollmentQueue, func(state access.State) (*record.User, error) {
 		decision, err := plan.recheck(state)
 		if err != nil || decision.isEnrolled {
 			return nil, err
@@ -232,7 +233,7 @@ func (b *batch) registerHost(ctx context.Context, plan *EnrollmentPlan) error {
 func (b *batch) replaceHost(ctx context.Context, plan *EnrollmentPlan) error {
 	// Register the new key. Its record starts as suspended. In both steps, a nil record means that nothing is written,
 	// which is the case if the key has got the username meanwhile (isEnrolled).
-	err := b.commitUser(ctx, enrollmentQueue, func(state access.State) (*bus.User, error) {
+	err := b.commitUser(ctx, enrollmentQueue, func(state access.State) (*record.User, error) {
 		decision, err := plan.recheck(state)
 		if err != nil || decision.isEnrolled {
 			return nil, err
@@ -244,7 +245,7 @@ func (b *batch) replaceHost(ctx context.Context, plan *EnrollmentPlan) error {
 	}
 
 	// Revoke the old key, and record its successor.
-	return b.commitUser(ctx, enrollmentQueue, func(state access.State) (*bus.User, error) {
+	return b.commitUser(ctx, enrollmentQueue, func(state access.State) (*record.User, error) {
 		decision, err := plan.recheck(state)
 		if err != nil || decision.isEnrolled {
 			return nil, err
@@ -288,7 +289,7 @@ func (b *batch) finishEnrollment(ctx context.Context, plan *EnrollmentPlan) erro
 
 // activateHost gives a rebuilt host's key, which is suspended until then, the status in its Becomes field.
 func (b *batch) activateHost(ctx context.Context, key bus.UserKey) error {
-	return b.commitUser(ctx, enrollmentQueue, func(state access.State) (*bus.User, error) {
+	return b.commitUser(ctx, enrollmentQueue, func(state access.State) (*record.User, error) {
 		host, _, _ := state.User(key)
 		if err := checkEnrolledHost(state, host); err != nil {
 			return nil, err
@@ -349,7 +350,7 @@ func (b *batch) rewriteIfUnconfirmed(ctx context.Context, plan *EnrollmentPlan) 
 		return nil
 	}
 
-	return b.commitUser(ctx, enrollmentQueue, func(state access.State) (*bus.User, error) {
+	return b.commitUser(ctx, enrollmentQueue, func(state access.State) (*record.User, error) {
 		u, _, _ := state.User(plan.key)
 		return &u, checkEnrolledHost(state, u)
 	})
@@ -377,7 +378,7 @@ func (s *Store) ExpiringHosts(invite string) (hosts []ExpiringHost) {
 // be absent for too long. It returns a bus.Conflict error if the host's record has changed since the caller read it. An
 // admin can undo the expiry by setting another one.
 func (s *Store) ExpireAbsentHost(ctx context.Context, host access.UserRevision) (Result, error) {
-	return s.updateUser(ctx, host.Key, "expired", func(state access.State, user *bus.User) (bool, error) {
+	return s.updateUser(ctx, host.Key, "expired", func(state access.State, user *record.User) (bool, error) {
 		// absenceLimit is 0 if the host is no longer subject to expiry for absence.
 		if _, revision, _ := state.User(user.Key); revision != host.Revision || absenceLimit(state, *user) == 0 {
 			return false, bus.E(bus.Conflict, "user %s was changed after being found inactive, so they were not expired", user.Handle)
@@ -398,7 +399,7 @@ func (s *Store) ExpireAbsentHost(ctx context.Context, host access.UserRevision) 
 // revokeAbandonedReclaims revokes the keys that began to reclaim an absent host's username and never got it. They have
 // no access, but would be listed as suspended users under that name forever.
 func (s *Store) revokeAbandonedReclaims(ctx context.Context) error {
-	isAbandoned := func(state access.State, u bus.User) bool {
+	isAbandoned := func(state access.State, u record.User) bool {
 		if !hasUnfinishedReclaim(state, u) {
 			return false
 		}
@@ -416,7 +417,7 @@ func (s *Store) revokeAbandonedReclaims(ctx context.Context) error {
 			}
 
 			// Check again inside the update, because the record may have changed meanwhile.
-			_, err := s.updateUser(ctx, enrolled.Key, "revoked", func(state access.State, u *bus.User) (bool, error) {
+			_, err := s.updateUser(ctx, enrolled.Key, "revoked", func(state access.State, u *record.User) (bool, error) {
 				return isAbandoned(state, *u) && markRevoked(state, u), nil
 			})
 			if err != nil {

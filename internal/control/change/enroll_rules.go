@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/transition"
 )
 
@@ -112,7 +113,7 @@ func checkInviteUsable(state access.State, invite access.ReusableInvite) error {
 }
 
 // notReclaimableError returns the error for a host that can't take over the username handle from holder with invite.
-func notReclaimableError(invite access.ReusableInvite, handle bus.Handle, holder bus.User, reason string) error {
+func notReclaimableError(invite access.ReusableInvite, handle bus.Handle, holder record.User, reason string) error {
 	hint := "choose a different username with --handle"
 	if holder.Enrollment != nil && !isEnrolledBy(holder, invite.ID) {
 		hint += "; to rebuild that host, an admin gives its own invite a new token: unibusctl invite renew --help"
@@ -131,7 +132,7 @@ func hasOnlyArchivedRooms(state access.State, i access.ReusableInvite) bool {
 // reclaimRejectionReason returns why a new key can't use a reusable invite to take over the username of holder, the
 // host that has that name now. It returns "" if it can. The caller checks separately that holder has been absent for
 // long enough.
-func reclaimRejectionReason(invite access.ReusableInvite, holder bus.User, now time.Time) string {
+func reclaimRejectionReason(invite access.ReusableInvite, holder record.User, now time.Time) string {
 	switch {
 	case invite.Reuse.ReclaimAfter == 0:
 		return "this invite gives no handle to a second key"
@@ -152,13 +153,13 @@ func reclaimRejectionReason(invite access.ReusableInvite, holder bus.User, now t
 
 func hasPassed(t *time.Time, now time.Time) bool { return t != nil && !now.Before(*t) }
 
-func isEnrolledBy(u bus.User, id string) bool {
+func isEnrolledBy(u record.User, id string) bool {
 	return u.Enrollment != nil && u.Enrollment.Invite == id
 }
 
 // hasUnfinishedReclaim reports whether u has begun to reclaim an absent host's username, but hasn't replaced that
 // host's key yet.
-func hasUnfinishedReclaim(state access.State, u bus.User) bool {
+func hasUnfinishedReclaim(state access.State, u record.User) bool {
 	if !u.IsReclaimed() || u.Becomes == "" {
 		return false
 	}
@@ -167,12 +168,12 @@ func hasUnfinishedReclaim(state access.State, u bus.User) bool {
 }
 
 // isExpiredByAbsence reports whether u has expired because it was absent, and no admin has set another expiry since.
-func isExpiredByAbsence(u bus.User) bool {
+func isExpiredByAbsence(u record.User) bool {
 	return u.Enrollment != nil && u.Enrollment.ExpiredAt != nil && sameTime(u.Enrollment.ExpiredAt, u.ExpiresAt)
 }
 
 // checkEnrolledHost returns an error if a host that repeats its enrollment has lost its access.
-func checkEnrolledHost(state access.State, host bus.User) error {
+func checkEnrolledHost(state access.State, host record.User) error {
 	switch {
 	case host.Status == bus.Revoked:
 		return bus.E(bus.Forbidden, "this host previously joined as %s, and that key is revoked", host.Handle).WithHint("ask an admin")
@@ -192,15 +193,15 @@ func checkEnrolledHost(state access.State, host bus.User) error {
 // The host's expiry is the earliest of three: the one that the invite gives, that of the invite's admin, and that of
 // the absent host whose username it takes over, if any. Apart from the expiry, it inherits only the limits on the old
 // host's grants. So no host can shed its restrictions by being rebuilt.
-func newHostRecord(state access.State, invite access.ReusableInvite, key bus.UserKey, decision enrollment) bus.User {
+func newHostRecord(state access.State, invite access.ReusableInvite, key bus.UserKey, decision enrollment) record.User {
 	now := timestampOf(state)
-	host := bus.User{
-		V: bus.UserVersion, Key: key, Handle: decision.handle, Role: bus.Member, Status: bus.Active, CreatedAt: *now, CreatedBy: bus.InviteActor,
-		Machine: true, Enrollment: &bus.Enrollment{Invite: invite.ID, Handle: decision.handle}, ExpiresAt: invite.Until, DefaultAccount: invite.DefaultAccount,
+	host := record.User{
+		V: record.UserVersion, Key: key, Handle: decision.handle, Role: bus.Member, Status: bus.Active, CreatedAt: *now, CreatedBy: record.InviteActor,
+		Machine: true, Enrollment: &record.Enrollment{Invite: invite.ID, Handle: decision.handle}, ExpiresAt: invite.Until, DefaultAccount: invite.DefaultAccount,
 	}
 
 	// Add the invite's application accounts.
-	host = transition.New(bus.InviteActor, state.Now).GrantToHost(host, invite.Accounts, decision.replaces.User)
+	host = transition.New(record.InviteActor, state.Now).GrantToHost(host, invite.Accounts, decision.replaces.User)
 
 	// An invite gives access either until a fixed time (invite.Until, used above) or for a number of seconds
 	// (invite.Access).
@@ -231,14 +232,14 @@ func newHostRecord(state access.State, invite access.ReusableInvite, key bus.Use
 
 // needsInvitedRoom reports whether a host that joined with a reusable invite has yet to be added to room id, one of the
 // invite's rooms. Neither repeating the enrollment nor rebuilding the host undoes a removal.
-func needsInvitedRoom(state access.State, host bus.User, id bus.RoomID) bool {
-	return host.CreatedBy == bus.InviteActor && host.Status == bus.Active && requireActiveRoom(state, id) == nil &&
+func needsInvitedRoom(state access.State, host record.User, id bus.RoomID) bool {
+	return host.CreatedBy == record.InviteActor && host.Status == bus.Active && requireActiveRoom(state, id) == nil &&
 		access.RevisionOf(state, access.MemberKey(id, host.Key)) == 0 && access.RemovedBy(state, id, host.Key) == ""
 }
 
 // hostGrant returns the role and topics that a host gets in one of its invite's rooms. A rebuilt host gets no more than
 // its former key had there, so that replacing the key does not undo what an owner has narrowed.
-func hostGrant(state access.State, host bus.User, invited bus.InvitedRoom) (bus.RoomRole, *bus.TopicPermissions) {
+func hostGrant(state access.State, host record.User, invited bus.InvitedRoom) (bus.RoomRole, *bus.TopicPermissions) {
 	previous, ok := transition.Last(state, invited.Room, host.Key)
 	if !ok {
 		return invited.Role, invited.Topics
@@ -255,7 +256,7 @@ func hostGrant(state access.State, host bus.User, invited bus.InvitedRoom) (bus.
 }
 
 // absenceLimit returns how long host u may be absent before it expires, or 0 if it does not expire that way.
-func absenceLimit(state access.State, u bus.User) time.Duration {
+func absenceLimit(state access.State, u record.User) time.Duration {
 	if !u.Kind().MayBeReclaimed() || !u.ActiveAt(state.Now) {
 		return 0
 	}

@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -64,7 +65,7 @@ func (f *fleet) join(k bus.UserKey, handle bus.Handle) (change.Result, error) {
 
 func (f *fleet) addHost(handle bus.Handle) bus.UserKey {
 	f.t.Helper()
-	k := bus.RandomPublicKey()
+	k := record.RandomPublicKey()
 	f.must(errorOf(f.join(k, handle)))
 	return k
 }
@@ -109,8 +110,8 @@ func TestReusableInviteGrantsNoPower(t *testing.T) {
 // Of two hosts that were both told that a use is left, only one gets it.
 func TestLastUseGoesToOneHost(t *testing.T) {
 	f := newFleet(t, 1)
-	first := f.planJoin(bus.RandomPublicKey(), "web-1")
-	second := f.planJoin(bus.RandomPublicKey(), "web-2")
+	first := f.planJoin(record.RandomPublicKey(), "web-1")
+	second := f.planJoin(record.RandomPublicKey(), "web-2")
 	f.must(errorOf(f.store.Enroll(f.ctx, first)))
 	wantRefusal(t, errorOf(f.store.Enroll(f.ctx, second)), bus.Conflict, "used up")
 }
@@ -118,7 +119,7 @@ func TestLastUseGoesToOneHost(t *testing.T) {
 // A host that never returns from an interrupted join has taken a use only if it is a user.
 func TestAbandonedJoinLosesNoUse(t *testing.T) {
 	for failIn, want := range map[int]int{1: 0, 2: 0, 3: 1} { // the handle, the user, the membership
-		f, k := newFleet(t, 1), bus.RandomPublicKey()
+		f, k := newFleet(t, 1), record.RandomPublicKey()
 		f.cluster.FailIn = failIn
 		wantRefusal(t, errorOf(f.join(k, "web-1")), bus.Unavailable, "")
 		if uses := access.InviteUses(f.cluster.State(), f.invite.ID); uses != want || f.isActive(k) != (want == 1) {
@@ -132,7 +133,7 @@ func TestAbandonedJoinLosesNoUse(t *testing.T) {
 
 // A join that was checked before a withdrawal writes nothing after it.
 func TestWithdrawalStopsPlannedJoins(t *testing.T) {
-	f, k := newFleet(t, 5), bus.RandomPublicKey()
+	f, k := newFleet(t, 5), record.RandomPublicKey()
 	planned := f.planJoin(k, "web-1")
 	_, _, err := f.store.WithdrawInvite(f.ctx, f.invite.ID)
 	f.must(err)
@@ -145,7 +146,7 @@ func TestWithdrawalStopsPlannedJoins(t *testing.T) {
 // A host gets the invite's topics and a handle of the pattern. Repeating its join later writes nothing, even after a withdrawal.
 func TestRepeatedJoinChangesNothing(t *testing.T) {
 	f := newFleet(t, 1)
-	wantRefusal(t, errorOf(f.join(bus.RandomPublicKey(), "db-1")), bus.Invalid, "match web-*")
+	wantRefusal(t, errorOf(f.join(record.RandomPublicKey(), "db-1")), bus.Invalid, "match web-*")
 	if p, err := f.store.PlanEnrollment(f.ctx, f.invite.Token[:21]+strings.Repeat("a", 32), strangerKey, "", nil); p != nil || err != nil {
 		t.Errorf("a wrong secret: %v, %v", p, err)
 	}
@@ -181,7 +182,7 @@ func TestNoHostTakesOverAnother(t *testing.T) {
 		})
 	wantRefusal(t, err, bus.Unavailable, "can't tell whether the host that uses it is offline")
 
-	planned := f.planJoin(bus.RandomPublicKey(), "web-1")
+	planned := f.planJoin(record.RandomPublicKey(), "web-1")
 	f.must(errorOf(f.store.SuspendUser(f.ctx, old)))
 	wantRefusal(t, errorOf(f.store.Enroll(f.ctx, planned)), bus.Conflict, "suspended")
 	f.must(errorOf(f.store.ResumeUser(f.ctx, old)))
@@ -189,7 +190,7 @@ func TestNoHostTakesOverAnother(t *testing.T) {
 
 	f.must(errorOf(f.store.RevokeUser(f.ctx, f.addHost("web-2"))))
 	wantRefusal(t, errorOf(f.join(strangerKey, "web-2")), bus.Conflict, "revoked")
-	f.must(errorOf(f.store.AddUser(f.ctx, bus.RandomPublicKey(), "web-3", bus.Member)))
+	f.must(errorOf(f.store.AddUser(f.ctx, record.RandomPublicKey(), "web-3", bus.Member)))
 	wantRefusal(t, errorOf(f.join(strangerKey, "web-3")), bus.Conflict, "did not create")
 	renamed := f.addHost("web-4")
 	f.must(errorOf(f.store.RemoveMember(f.ctx, "ops", renamed)))
@@ -204,7 +205,7 @@ func TestNoHostTakesOverAnother(t *testing.T) {
 // A rebuilt host has only the invite's rights and takes no use, wherever its join is interrupted and the reconciler steps in.
 func TestRebuiltHostGetsOnlyTheInvite(t *testing.T) {
 	for failIn := range 7 {
-		f, k := newFleet(t, 1), bus.RandomPublicKey()
+		f, k := newFleet(t, 1), record.RandomPublicKey()
 		old := f.addHost("web-1")
 		f.must(errorOf(f.store.SetMember(f.ctx, "lab", old, bus.Owner)))
 		f.must(errorOf(f.store.AdmitMember(f.ctx, "ops", old, bus.MemberGrant{Role: bus.Writer, AllTopics: true})))
@@ -224,7 +225,7 @@ func TestRebuiltHostGetsOnlyTheInvite(t *testing.T) {
 
 // The key of a host that began to reclaim a handle and lost it to another one does not stay listed as suspended.
 func TestLostReclaimIsRevoked(t *testing.T) {
-	f, loser := newFleet(t, 1), bus.RandomPublicKey()
+	f, loser := newFleet(t, 1), record.RandomPublicKey()
 	f.addHost("web-1")
 	f.cluster.FailIn = 2
 	wantRefusal(t, errorOf(f.join(loser, "web-1")), bus.Unavailable, "")
@@ -238,7 +239,7 @@ func TestLostReclaimIsRevoked(t *testing.T) {
 
 // An interrupted withdrawal stays marked until all users are revoked, also those with a new key.
 func TestInterruptedWithdrawalContinues(t *testing.T) {
-	f, rotated := newFleet(t, 3), bus.RandomPublicKey()
+	f, rotated := newFleet(t, 3), record.RandomPublicKey()
 	hosts := []bus.UserKey{f.addHost("web-1"), f.addHost("web-2"), rotated}
 	f.must(errorOf(f.store.RotateUser(f.ctx, f.addHost("web-3"), rotated)))
 	f.cluster.FailIn = 3
@@ -268,7 +269,7 @@ func TestJoinDoesNotScanInvites(t *testing.T) {
 		return made
 	}
 	choose := func(handle bus.Handle) error {
-		return errorOf(f.store.RedeemInvite(f.ctx, invite("").Token, bus.RandomPublicKey(), handle))
+		return errorOf(f.store.RedeemInvite(f.ctx, invite("").Token, record.RandomPublicKey(), handle))
 	}
 
 	// Before storage format level 8, a reservation didn't list its invites.
@@ -297,7 +298,7 @@ func TestJoinDoesNotScanInvites(t *testing.T) {
 
 // An invite that works once carries topic permissions too.
 func TestInviteCarriesTopics(t *testing.T) {
-	f, k, i := newFleet(t, 1), bus.RandomPublicKey(), newHostInvite(1)
+	f, k, i := newFleet(t, 1), record.RandomPublicKey(), newHostInvite(1)
 	i.Reusable = nil
 	made, err := f.store.CreateInvite(f.ctx, i)
 	f.must(err)
@@ -317,7 +318,7 @@ func TestRebuiltHostStaysNarrowed(t *testing.T) {
 		},
 	} {
 		for failIn := range 6 {
-			f, k := newFleet(t, 1), bus.RandomPublicKey()
+			f, k := newFleet(t, 1), record.RandomPublicKey()
 			old := f.addHost("web-1")
 			f.must(errorOf(f.store.AdmitMember(f.ctx, "ops", old, grant)))
 			if grant.Role == bus.Reader { // only a higher role can be temporary
@@ -338,7 +339,7 @@ func TestRebuiltHostStaysNarrowed(t *testing.T) {
 
 // The key of a rebuilt host does not own what the keys before it have made. A key that it rotates to owns what it has made.
 func TestReclaimEndsTheChainOfKeys(t *testing.T) {
-	f, rotated := newFleet(t, 1), bus.RandomPublicKey()
+	f, rotated := newFleet(t, 1), record.RandomPublicKey()
 	old, rebuilt := f.addHost("web-1"), f.addHost("web-1")
 	f.must(errorOf(f.store.RotateUser(f.ctx, rebuilt, rotated)))
 	state := f.cluster.State()
@@ -357,7 +358,7 @@ func TestAccessRequestKeepsFormerTopics(t *testing.T) {
 		k := f.addHost("web-1")
 		f.must(errorOf(f.store.RemoveMember(f.ctx, "ops", k)))
 		if old := k; rotates {
-			k = bus.RandomPublicKey()
+			k = record.RandomPublicKey()
 			f.must(errorOf(f.store.RotateUser(f.ctx, old, k)))
 		}
 		f.cluster.SetTime(startTime.Add(time.Minute))

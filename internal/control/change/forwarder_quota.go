@@ -5,6 +5,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // forwarderID identifies a forwarder across the key rotations of its user. Each rotation leaves a record of the forwarder behind.
@@ -34,7 +35,7 @@ func checkForwarderLimits(ctx context.Context, s *Store, f bus.Forward) error {
 // Records and forwarders differ, because a forwarder gets a new record whenever its user gets a new key. A user with
 // one forwarder and two key rotations can have three records. firstKey maps any key of a user to their first, which
 // identifies them across rotations.
-func checkNewForwarderRecord(existing []bus.ForwardInfo, forwarder bus.Forward, owner bus.User, firstKey func(bus.UserKey) bus.UserKey) error {
+func checkNewForwarderRecord(existing []bus.ForwardInfo, forwarder bus.Forward, owner record.User, firstKey func(bus.UserKey) bus.UserKey) error {
 	id := forwarderID{firstKey(forwarder.User), forwarder.Room, forwarder.Name}
 
 	// Count the owner's records and forwarders. seen ends up with every forwarder in the cluster, and meanwhile keeps
@@ -52,7 +53,7 @@ func checkNewForwarderRecord(existing []bus.ForwardInfo, forwarder bus.Forward, 
 		seen[otherID] = true
 	}
 
-	atForwarderLimit := len(seen) >= bus.MaxForwards || ownerForwarders >= bus.ForwardsPerUser
+	atForwarderLimit := len(seen) >= record.MaxForwards || ownerForwarders >= record.ForwardsPerUser
 	// Nobody can delete a record, so a user could fill the bucket by changing keys again and again. That takes a way to
 	// get keys without an admin. So limit the records of a user who got their present key by rotating it themselves, or
 	// by enrolling again with a reusable invite (IsReclaimed).
@@ -61,9 +62,9 @@ func checkNewForwarderRecord(existing []bus.ForwardInfo, forwarder bus.Forward, 
 	switch {
 	case atForwarderLimit && !seen[id]: // a new record of an existing forwarder doesn't add a forwarder
 		return bus.E(bus.Forbidden, "a cluster may have at most %d forwards, and a user %d; removed ones count for a month",
-			bus.MaxForwards, bus.ForwardsPerUser).
+			record.MaxForwards, record.ForwardsPerUser).
 			WithHint("unibusctl room forwarders shows them. Use --name of an old one again")
-	case canGetNewKeysAlone && ownerRecords >= bus.MaxForwards: // MaxForwards doubles as the limit on one user's records
+	case canGetNewKeysAlone && ownerRecords >= record.MaxForwards: // MaxForwards doubles as the limit on one user's records
 		return bus.E(bus.Forbidden, "the keys of %s have left %d records of forwarders within a month, the most a user may create",
 			owner.Handle, ownerRecords).
 			WithHint("an admin runs: unibusctl user rotate %s --sign-pub KEY", owner.Handle)

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // The limits count a person's forwarders, whichever of their keys has them, and each forwarder once.
@@ -44,7 +45,7 @@ func TestForwarderQuotaFollowsThePerson(t *testing.T) {
 		{"a move after ten rotations", records(1, 10, 20), "f3", former.NKey(), "have left 200 records"},
 		{"the same to a key from an admin", records(1, 10, 20), "f3", "direct", ""},
 	} {
-		u := bus.User{Key: key(1, 99), Handle: "eve", Rotates: &former, CreatedBy: c.rotatedBy}
+		u := record.User{Key: key(1, 99), Handle: "eve", Rotates: &former, CreatedBy: c.rotatedBy}
 		err := checkNewForwarderRecord(c.all, bus.Forward{User: u.Key, Room: "log", Name: c.forwarder}, u, firstKey)
 		if (err == nil) != (c.want == "") || !strings.Contains(fmt.Sprint(err), c.want) {
 			t.Errorf("%s: %v, want %q", c.name, err, c.want)

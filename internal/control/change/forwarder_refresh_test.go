@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -21,7 +22,7 @@ func forwarderWorld(t *testing.T, names ...bus.Handle) (*Memory, []bus.UserKey) 
 		key := newKey(t)
 		keys = append(keys, key)
 		storeRecord(t, m, key.Hex(), goodUser(key, name))
-		storeRecord(t, m, access.MemberKey("ops", key), bus.Membership{V: bus.MembershipVersion, Room: "ops", User: key, Role: bus.Reader, Status: bus.Present})
+		storeRecord(t, m, access.MemberKey("ops", key), record.Membership{V: record.MembershipVersion, Room: "ops", User: key, Role: bus.Reader, Status: bus.Present})
 	}
 	return m, keys
 }

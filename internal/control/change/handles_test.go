@@ -7,12 +7,13 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 )
 
 // A handle goes only to a former owner, or to the user for whom an invite reserves it.
 func TestHandleIsNeverReassigned(t *testing.T) {
 	ann, new, eve := newKey(t), newKey(t), newKey(t)
-	person := func(u bus.User) access.Person { // a person who has rotated from the key ann to the key new
+	person := func(u record.User) access.Person { // a person who has rotated from the key ann to the key new
 		r, old := accesstest.New(t), goodUser(ann, u.Handle)
 		old.Status, old.RotatedTo, u.Rotates = bus.Revoked, &new, &ann
 		r.Put(1, ann.Hex(), encode(t, old))

@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // CreateHook creates a webhook for room id, and returns it with its first secret. If request.Reads is set, the hook is
@@ -21,7 +22,7 @@ func (s *Store) CreateHook(ctx context.Context, id bus.RoomID, key bus.UserKey, 
 		return bus.HookCreated{}, err
 	}
 
-	secret := bus.NewHookSecret()
+	secret := record.NewHookSecret()
 	res, err := s.withRetry(ctx, key.Hex(), func(a *Attempt) (Result, error) {
 		state, cond := a.beginUserWrite(ctx)
 		if err := checkNewHook(state, id, request.Name); err != nil {
@@ -35,7 +36,7 @@ func (s *Store) CreateHook(ctx context.Context, id bus.RoomID, key bus.UserKey, 
 		}
 
 		// A hook is stored as a special kind of user.
-		hookUser := a.newUser(key, bus.HookHandle(key), bus.Member)
+		hookUser := a.newUser(key, record.HookHandle(key), bus.Member)
 		hookUser.Hook = hookSettings(id, request)
 		if err := addHookSecret(state, a.caller, &hookUser, secret, request.TTL); err != nil {
 			return Result{}, err
@@ -49,11 +50,11 @@ func (s *Store) CreateHook(ctx context.Context, id bus.RoomID, key bus.UserKey, 
 }
 
 // hookSettings returns the settings to store for a new webhook or read token of room id.
-func hookSettings(id bus.RoomID, request bus.NewHook) *bus.Hook {
+func hookSettings(id bus.RoomID, request bus.NewHook) *record.Hook {
 	if request.Reads {
-		return &bus.Hook{Room: id, Name: request.Name, Reads: true}
+		return &record.Hook{Room: id, Name: request.Name, Reads: true}
 	}
-	return &bus.Hook{
+	return &record.Hook{
 		Room: id, Name: request.Name, Topic: cmp.Or(request.Topic, string(request.Name)), Template: request.Template,
 		Signed: request.Signed, ExpectSeconds: int64(request.Expect / time.Second),
 	}
@@ -62,7 +63,7 @@ func hookSettings(id bus.RoomID, request bus.NewHook) *bus.Hook {
 // capExpiry returns the earlier of requested and the expiry that an admin has set for creator, so that what creator
 // creates doesn't outlast their own access. nil means never. The expiry of a single sign-on session is ignored, because
 // it is extended every few days. If such a session lapses, a webhook's room gets a notice instead.
-func capExpiry(creator bus.User, requested *time.Time) *time.Time {
+func capExpiry(creator record.User, requested *time.Time) *time.Time {
 	creatorExpiry := access.FixedExpiry(creator)
 	if creatorExpiry != nil && (requested == nil || creatorExpiry.Before(*requested)) {
 		return creatorExpiry
@@ -73,9 +74,9 @@ func capExpiry(creator bus.User, requested *time.Time) *time.Time {
 // addHookSecret gives a webhook or read token a new secret, when it is created or renewed. hookUser is its record,
 // because hooks are stored as users. The hook then lasts for ttl (0 means for ever), but no longer than the caller's
 // own access. It returns an error if the caller may not grant that much.
-func addHookSecret(state access.State, caller Caller, hookUser *bus.User, secret string, ttl time.Duration) error {
+func addHookSecret(state access.State, caller Caller, hookUser *record.User, secret string, ttl time.Duration) error {
 	now := *timestampOf(state)
-	newSecret := bus.HookSecret{SHA256: bus.HashHookSecret(secret), MadeAt: now, SeenBy: caller.Name}
+	newSecret := record.HookSecret{SHA256: record.HashHookSecret(secret), MadeAt: now, SeenBy: caller.Name}
 
 	// Only an owner of the room may be given a read token.
 	if hookUser.Hook.Reads {
@@ -89,7 +90,7 @@ func addHookSecret(state access.State, caller Caller, hookUser *bus.User, secret
 		newSecret.MadeAt = access.GrantTimestamp(state, callerKey, hookUser.Hook.Room)
 	}
 	if hookUser.Hook.Signed {
-		newSecret.Signing = bus.HookSigningKey(secret)
+		newSecret.Signing = record.HookSigningKey(secret)
 	}
 
 	// Put the new secret first. The older ones stay valid for an overlap period, unless the hook has expired.
@@ -118,7 +119,7 @@ func addHookSecret(state access.State, caller Caller, hookUser *bus.User, secret
 // Suppose that a temporary owner was shown that secret, and the hook was due to expire together with their role on
 // Friday. An overlap until Saturday would let them post for a day longer. In such a case the old secret ends at the
 // hook's previous expiry instead.
-func limitOldSecret(state access.State, beforeRenewal bus.User, oldSecret *bus.HookSecret) {
+func limitOldSecret(state access.State, beforeRenewal record.User, oldSecret *record.HookSecret) {
 	viewerKey, err := bus.ParseUserKey(oldSecret.SeenBy)
 
 	// There is nothing to limit if an operator saw the secret (SeenBy is then not a key), or if the overlap doesn't
@@ -176,14 +177,14 @@ func checkNewHook(state access.State, id bus.RoomID, name bus.HookName) error {
 		}
 		activeHooks++
 	}
-	if activeHooks >= bus.HooksPerRoom {
+	if activeHooks >= record.HooksPerRoom {
 		return bus.E(bus.Conflict, "room %s has %d hooks, the most a room may have", id, activeHooks).
 			WithHint("unibusctl hook list %s", id)
 	}
 	return nil
 }
 
-// RenewHook gives a webhook a new secret. The old secret stays valid for bus.HookOverlap. The new one is valid for *ttl, or
+// RenewHook gives a webhook a new secret. The old secret stays valid for record.HookOverlap. The new one is valid for *ttl, or
 // forever if *ttl is 0. If ttl is nil, it gets the same lifetime as the old secret.
 func (s *Store) RenewHook(ctx context.Context, id bus.RoomID, name bus.HookName, ttl *time.Duration) (bus.HookCreated, error) {
 	if ttl != nil {
@@ -197,8 +198,8 @@ func (s *Store) RenewHook(ctx context.Context, id bus.RoomID, name bus.HookName,
 		return bus.HookCreated{}, err
 	}
 
-	secret := bus.NewHookSecret()
-	res, err := s.updateHook(ctx, key, func(state access.State, hookUser *bus.User) (string, error) {
+	secret := record.NewHookSecret()
+	res, err := s.updateHook(ctx, key, func(state access.State, hookUser *record.User) (string, error) {
 		if hookUser.Status == bus.Revoked {
 			return "", bus.E(bus.NotFound, "hook %s of room %s is revoked", name, id).
 				WithHint("unibusctl hook create %s --name %s", id, name)
@@ -224,7 +225,7 @@ func (s *Store) RevokeHook(ctx context.Context, id bus.RoomID, name bus.HookName
 	}
 
 	wasRevoked := false
-	res, err := s.updateHook(ctx, key, func(state access.State, u *bus.User) (string, error) {
+	res, err := s.updateHook(ctx, key, func(state access.State, u *record.User) (string, error) {
 		wasRevoked = !markRevoked(state, u)
 		if wasRevoked {
 			return "already_revoked", nil
@@ -247,7 +248,7 @@ func (c *storeCore) findHook(ctx context.Context, id bus.RoomID, name bus.HookNa
 // updateHook applies edit to the record of the webhook with the given key, and writes it. edit returns the verb for
 // Result.What. Unlike a change of a user, it closes no connections, because a hook has none.
 func (s *Store) updateHook(
-	ctx context.Context, key bus.UserKey, edit func(state access.State, u *bus.User) (string, error),
+	ctx context.Context, key bus.UserKey, edit func(state access.State, u *record.User) (string, error),
 ) (Result, error) {
 	return s.withRetry(ctx, key.Hex(), func(a *Attempt) (Result, error) {
 		state, cond := a.beginUserWrite(ctx)
@@ -284,7 +285,7 @@ func hookCreatedResponse(state access.State, secret string, key bus.UserKey, res
 }
 
 // hookNotAllowedError returns the error for applying an operation that is only for ordinary users to u, which is a webhook.
-func hookNotAllowedError(u bus.User) *bus.Error {
+func hookNotAllowedError(u record.User) *bus.Error {
 	return bus.E(bus.Conflict, "%s is hook %s of room %s: it sends or reads messages there, and does nothing else",
 		u.Handle, u.Hook.Name, u.Hook.Room).
 		WithHint("unibusctl hook list %s", u.Hook.Room)

@@ -8,19 +8,20 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 )
 
 // recordsWithHook returns records with one hook in the durable room alerts. Its secret is "ubh_new". edit may change
 // both records first.
-func recordsWithHook(t *testing.T, edit func(u *bus.User, r *bus.Room)) (*accesstest.Records, bus.UserKey) {
+func recordsWithHook(t *testing.T, edit func(u *record.User, r *bus.Room)) (*accesstest.Records, bus.UserKey) {
 	t.Helper()
 	v := accesstest.New(t)
-	k := bus.RandomPublicKey()
-	u := goodUser(k, bus.HookHandle(k))
+	k := record.RandomPublicKey()
+	u := goodUser(k, record.HookHandle(k))
 	r := bus.Room{V: 1, ID: "alerts", Status: bus.RoomActive, Durable: true, Creator: k}
-	h := bus.Hook{Room: "alerts", Name: "cron", Topic: "cron"}.
-		WithSecret(bus.HookSecret{SHA256: bus.HashHookSecret("ubh_old"), MadeAt: v.T.Add(-2 * bus.HookOverlap)}, false).
-		WithSecret(bus.HookSecret{SHA256: bus.HashHookSecret("ubh_new"), MadeAt: v.T.Add(-time.Minute)}, false)
+	h := record.Hook{Room: "alerts", Name: "cron", Topic: "cron"}.
+		WithSecret(record.HookSecret{SHA256: record.HashHookSecret("ubh_old"), MadeAt: v.T.Add(-2 * record.HookOverlap)}, false).
+		WithSecret(record.HookSecret{SHA256: record.HashHookSecret("ubh_new"), MadeAt: v.T.Add(-time.Minute)}, false)
 	u.Hook = &h
 	edit(&u, &r)
 	put(t, v, 1, access.RoomKey("alerts"), encode(t, r))
@@ -31,31 +32,31 @@ func recordsWithHook(t *testing.T, edit func(u *bus.User, r *bus.Room)) (*access
 // The secret of a hook is valid while the hook and its room are active and the secret
 // has not expired. Otherwise the lookup finds nothing, whatever the reason.
 func TestHookSecretValidity(t *testing.T) {
-	none := func(*bus.User, *bus.Room) {}
+	none := func(*record.User, *bus.Room) {}
 	for name, c := range map[string]struct {
-		edit   func(u *bus.User, r *bus.Room)
+		edit   func(u *record.User, r *bus.Room)
 		after  time.Duration
 		secret string
 		want   bool
 	}{
 		"good":                    {none, 0, "ubh_new", true},
-		"the old secret":          {none, bus.HookOverlap - time.Minute - time.Millisecond, "ubh_old", true},
-		"the old secret, too old": {none, bus.HookOverlap - time.Minute, "ubh_old", false},
+		"the old secret":          {none, record.HookOverlap - time.Minute - time.Millisecond, "ubh_old", true},
+		"the old secret, too old": {none, record.HookOverlap - time.Minute, "ubh_old", false},
 		"another secret":          {none, 0, "ubh_other", false},
 		"no secret":               {none, 0, "", false},
-		"revoked":                 {func(u *bus.User, _ *bus.Room) { u.Status = bus.Revoked }, 0, "ubh_new", false},
-		"suspended":               {func(u *bus.User, _ *bus.Room) { u.Status = bus.Suspended }, 0, "ubh_new", false},
-		"expired": {func(u *bus.User, _ *bus.Room) {
+		"revoked":                 {func(u *record.User, _ *bus.Room) { u.Status = bus.Revoked }, 0, "ubh_new", false},
+		"suspended":               {func(u *record.User, _ *bus.Room) { u.Status = bus.Suspended }, 0, "ubh_new", false},
+		"expired": {func(u *record.User, _ *bus.Room) {
 			at := time.Unix(1e9, 0)
 			u.ExpiresAt = &at
 		}, 0, "ubh_new", false},
-		"archived":   {func(_ *bus.User, r *bus.Room) { r.Status = bus.RoomArchived }, 0, "ubh_new", false},
-		"encrypted":  {func(_ *bus.User, r *bus.Room) { r.Encrypted = true }, 0, "ubh_new", false},
-		"unreadable": {func(u *bus.User, _ *bus.Room) { u.Hook.Name = "a b" }, 0, "ubh_new", false},
+		"archived":   {func(_ *record.User, r *bus.Room) { r.Status = bus.RoomArchived }, 0, "ubh_new", false},
+		"encrypted":  {func(_ *record.User, r *bus.Room) { r.Encrypted = true }, 0, "ubh_new", false},
+		"unreadable": {func(u *record.User, _ *bus.Room) { u.Hook.Name = "a b" }, 0, "ubh_new", false},
 	} {
 		v, _ := recordsWithHook(t, c.edit)
 		v.T = v.T.Add(c.after)
-		hash := bus.HashHookSecret(c.secret)
+		hash := record.HashHookSecret(c.secret)
 		if got := v.State().HookBySecret(hash).MayPostWithSecret(hash, v.T); got != c.want {
 			t.Errorf("%s: %v", name, got)
 		}
@@ -65,12 +66,12 @@ func TestHookSecretValidity(t *testing.T) {
 // A hook may write in its room and has no other right, even if a record says that it
 // is an owner, a member of another room or an admin.
 func TestHookCanOnlyWriteToItsRoom(t *testing.T) {
-	v, k := recordsWithHook(t, func(u *bus.User, _ *bus.Room) { u.Role = bus.Admin })
+	v, k := recordsWithHook(t, func(u *record.User, _ *bus.Room) { u.Role = bus.Admin })
 	put(t, v, 3, access.RoomKey("ops"), encode(t,
 		bus.Room{V: 1, ID: "ops", Status: bus.RoomActive, Durable: true, Creator: k}))
 	for rev, room := range map[uint64]bus.RoomID{4: "ops", 5: "alerts"} {
 		put(t, v, rev, access.MemberKey(room, k),
-			encode(t, bus.Membership{V: 1, Room: room, User: k, Role: bus.Owner, Status: bus.Present}))
+			encode(t, record.Membership{V: 1, Room: room, User: k, Role: bus.Owner, Status: bus.Present}))
 	}
 	a, err := v.State().Access(k)
 	if err != nil {
@@ -99,12 +100,12 @@ func TestHookCanOnlyWriteToItsRoom(t *testing.T) {
 
 // A temporary owner cannot create a secret that is valid for longer than the role.
 func TestTemporaryOwnerLimitsHookLifetime(t *testing.T) {
-	v, _ := recordsWithHook(t, func(*bus.User, *bus.Room) {})
+	v, _ := recordsWithHook(t, func(*record.User, *bus.Room) {})
 	night, admin, owner := newKey(t), newKey(t), newKey(t)
 	head, end := goodUser(admin, "head"), v.T.Add(time.Hour)
 	head.Role = bus.Admin
 	put(t, v, 3, admin.Hex(), encode(t, head))
-	for i, m := range []bus.Membership{
+	for i, m := range []record.Membership{
 		{User: night, ExpiresAt: &end, Afterwards: bus.Writer},
 		{User: admin, ExpiresAt: &end},
 		{User: owner},
@@ -124,7 +125,7 @@ func TestTemporaryOwnerLimitsHookLifetime(t *testing.T) {
 		"an owner for good": {owner.NKey(), 0, ""},
 		"an operator":       {"direct", 0, ""},
 	} {
-		if err := addHookSecret(v.State(), Caller{Name: w.caller}, &bus.User{Hook: &bus.Hook{Room: "alerts"}}, "ubh_x",
+		if err := addHookSecret(v.State(), Caller{Name: w.caller}, &record.User{Hook: &record.Hook{Room: "alerts"}}, "ubh_x",
 			w.ttl); bus.CodeOf(err) != w.want {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -136,25 +137,25 @@ func TestTemporaryOwnerLimitsHookLifetime(t *testing.T) {
 func TestHooksKept(t *testing.T) {
 	carol := newKey(t)
 	for name, w := range map[string]struct {
-		edit func(u *bus.User, m *bus.Membership, hook *bus.User)
+		edit func(u *record.User, m *record.Membership, hook *record.User)
 		want int
 	}{
-		"a writer":  {func(_ *bus.User, _ *bus.Membership, _ *bus.User) {}, 0},
-		"a reader":  {func(_ *bus.User, m *bus.Membership, _ *bus.User) { m.Role = bus.Reader }, 1},
-		"removed":   {func(_ *bus.User, m *bus.Membership, _ *bus.User) { m.Status = bus.Removed }, 1},
-		"suspended": {func(u *bus.User, _ *bus.Membership, _ *bus.User) { u.Status = bus.Suspended }, 1},
-		"an admin":  {func(u *bus.User, m *bus.Membership, _ *bus.User) { u.Role, m.Status = bus.Admin, bus.Removed }, 0},
-		"a silent hook": {func(_ *bus.User, m *bus.Membership, hook *bus.User) {
+		"a writer":  {func(_ *record.User, _ *record.Membership, _ *record.User) {}, 0},
+		"a reader":  {func(_ *record.User, m *record.Membership, _ *record.User) { m.Role = bus.Reader }, 1},
+		"removed":   {func(_ *record.User, m *record.Membership, _ *record.User) { m.Status = bus.Removed }, 1},
+		"suspended": {func(u *record.User, _ *record.Membership, _ *record.User) { u.Status = bus.Suspended }, 1},
+		"an admin":  {func(u *record.User, m *record.Membership, _ *record.User) { u.Role, m.Status = bus.Admin, bus.Removed }, 0},
+		"a silent hook": {func(_ *record.User, m *record.Membership, hook *record.User) {
 			m.Status, hook.Status = bus.Removed, bus.Revoked
 		}, 0},
-		"expired": {func(u *bus.User, _ *bus.Membership, _ *bus.User) { u.ExpiresAt = &u.CreatedAt }, 1},
+		"expired": {func(u *record.User, _ *record.Membership, _ *record.User) { u.ExpiresAt = &u.CreatedAt }, 1},
 	} {
 		u := goodUser(carol, "carol")
-		m := bus.Membership{
+		m := record.Membership{
 			V: 1, Room: "alerts", User: carol, Role: bus.Writer,
 			Status: bus.Present,
 		}
-		v, _ := recordsWithHook(t, func(hook *bus.User, _ *bus.Room) {
+		v, _ := recordsWithHook(t, func(hook *record.User, _ *bus.Room) {
 			hook.Hook.Secrets[0].SeenBy = carol.NKey()
 			w.edit(&u, &m, hook)
 		})
@@ -171,15 +172,15 @@ func TestHooksKept(t *testing.T) {
 // reported: by the command that sets the expiry, and for an hour after it has passed.
 func TestHookExpiresWithItsCreator(t *testing.T) {
 	carol := newKey(t)
-	v, _ := recordsWithHook(t, func(hook *bus.User, _ *bus.Room) { hook.Hook.Secrets[0].SeenBy = carol.NKey() })
+	v, _ := recordsWithHook(t, func(hook *record.User, _ *bus.Room) { hook.Hook.Secrets[0].SeenBy = carol.NKey() })
 	end := v.T.Add(24 * time.Hour)
 	u := goodUser(carol, "carol")
 	u.ExpiresAt = &end
 	put(t, v, 3, carol.Hex(), encode(t, u))
 	put(t, v, 4, access.MemberKey("alerts", carol),
-		encode(t, bus.Membership{V: 1, Room: "alerts", User: carol, Role: bus.Owner, Status: bus.Present}))
+		encode(t, record.Membership{V: 1, Room: "alerts", User: carol, Role: bus.Owner, Status: bus.Present}))
 	for ttl, want := range map[time.Duration]time.Time{0: end, 48 * time.Hour: end, time.Hour: v.T.Add(time.Hour)} {
-		hook := bus.User{Hook: &bus.Hook{Room: "alerts"}}
+		hook := record.User{Hook: &record.Hook{Room: "alerts"}}
 		if err := addHookSecret(v.State(), Caller{Name: carol.NKey()}, &hook, "ubh_x", ttl); err != nil ||
 			hook.ExpiresAt == nil || !hook.ExpiresAt.Equal(want) {
 			t.Errorf("a hook for %s ends at %v, want %s: %v", ttl, hook.ExpiresAt, want, err)
@@ -187,7 +188,7 @@ func TestHookExpiresWithItsCreator(t *testing.T) {
 	}
 	until := end.Add(time.Hour)
 	for _, until := range []*time.Time{nil, &until} { // SSO extends access, but not beyond an admin's expiry
-		if got := capExpiry(bus.User{ExpiresAt: &end, Account: &bus.Account{Until: until}}, nil); got != until {
+		if got := capExpiry(record.User{ExpiresAt: &end, Account: &bus.Account{Until: until}}, nil); got != until {
 			t.Errorf("with an account a hook ends at %v, want %v", got, until)
 		}
 	}
@@ -206,7 +207,7 @@ func TestHookExpiresWithItsCreator(t *testing.T) {
 // the secret is valid.
 func TestHooksSeenBy(t *testing.T) {
 	carol, after := newKey(t), newKey(t)
-	v, _ := recordsWithHook(t, func(u *bus.User, _ *bus.Room) {
+	v, _ := recordsWithHook(t, func(u *record.User, _ *bus.Room) {
 		u.Hook.Secrets[0].SeenBy, u.Hook.Secrets[1].SeenBy = "direct", carol.NKey()
 	})
 	old, now := goodUser(carol, "carol"), goodUser(after, "carol")
@@ -223,7 +224,7 @@ func TestHooksSeenBy(t *testing.T) {
 	if seen() != 1 {
 		t.Error("the hook whose secret carol has seen is not listed")
 	}
-	if v.T = v.T.Add(bus.HookOverlap); seen() != 0 {
+	if v.T = v.T.Add(record.HookOverlap); seen() != 0 {
 		t.Error("a secret that is over is listed")
 	}
 }
@@ -232,8 +233,8 @@ func TestHooksSeenBy(t *testing.T) {
 func TestReadTokenRequiresContinuousMembership(t *testing.T) {
 	carol, next := newKey(t), newKey(t)
 	type records struct {
-		hook, carol *bus.User
-		in          *bus.Membership
+		hook, carol *record.User
+		in          *record.Membership
 		room        *bus.Room
 	}
 	for name, c := range map[string]struct {
@@ -267,11 +268,11 @@ func TestReadTokenRequiresContinuousMembership(t *testing.T) {
 		}, true},
 	} {
 		u := goodUser(carol, "carol")
-		in := bus.Membership{
+		in := record.Membership{
 			V: 1, Room: "alerts", User: carol, Role: bus.Owner,
 			Status: bus.Present,
 		}
-		v, key := recordsWithHook(t, func(hook *bus.User, room *bus.Room) {
+		v, key := recordsWithHook(t, func(hook *record.User, room *bus.Room) {
 			hook.Hook.Reads, hook.Hook.Topic, hook.Hook.Secrets[0].SeenBy = true, "", carol.NKey()
 			c.edit(records{hook, &u, &in, room})
 		})
@@ -280,11 +281,11 @@ func TestReadTokenRequiresContinuousMembership(t *testing.T) {
 		after := goodUser(next, "carol")
 		after.Rotates = &carol
 		put(t, v, 5, next.Hex(), encode(t, after))
-		state, hash := v.State(), bus.HashHookSecret("ubh_new")
+		state, hash := v.State(), record.HashHookSecret("ubh_new")
 		if got := access.LookupReadToken(state, hash) != nil; got != c.want {
 			t.Errorf("%s: reads %v", name, got)
 		}
-		if access.LookupReadToken(state, bus.HashHookSecret("ubh_old")) != nil || access.LookupReadToken(state, "") != nil {
+		if access.LookupReadToken(state, record.HashHookSecret("ubh_old")) != nil || access.LookupReadToken(state, "") != nil {
 			t.Errorf("%s: a secret that nobody in the room has seen reads", name)
 		}
 		if state.HookBySecret(hash).MayPostWithSecret(hash, v.T) != (name == "a hook that sends") {
@@ -301,13 +302,13 @@ func TestReadTokenRequiresContinuousMembership(t *testing.T) {
 
 // Only an owner who is a member can create a read token. Admins and operators cannot.
 func TestOnlyOwnersCreateReadTokens(t *testing.T) {
-	v, _ := recordsWithHook(t, func(*bus.User, *bus.Room) {})
+	v, _ := recordsWithHook(t, func(*record.User, *bus.Room) {})
 	admin, owner, writer := newKey(t), newKey(t), newKey(t)
 	head := goodUser(admin, "head")
 	head.Role = bus.Admin
 	put(t, v, 3, admin.Hex(), encode(t, head))
 	late := v.T.Add(time.Second)
-	for i, m := range []bus.Membership{{User: owner, Role: bus.Owner, AddedAt: late}, {User: writer, Role: bus.Writer}} {
+	for i, m := range []record.Membership{{User: owner, Role: bus.Owner, AddedAt: late}, {User: writer, Role: bus.Writer}} {
 		m.V, m.Room, m.Status = 1, "alerts", bus.Present
 		put(t, v, uint64(i+4), access.MemberKey("alerts", m.User), encode(t, m))
 	}
@@ -315,7 +316,7 @@ func TestOnlyOwnersCreateReadTokens(t *testing.T) {
 		admin.NKey(): bus.Forbidden, writer.NKey(): bus.Forbidden,
 		"direct": bus.Forbidden, owner.NKey(): "",
 	} {
-		u := bus.User{Hook: &bus.Hook{Room: "alerts", Reads: true}}
+		u := record.User{Hook: &record.Hook{Room: "alerts", Reads: true}}
 		err := addHookSecret(v.State(), Caller{Name: caller}, &u, "ubh_x", 0)
 		if bus.CodeOf(err) != want {
 			t.Errorf("%s: %v", caller, err)

@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/transition"
 )
 
@@ -31,9 +32,9 @@ func (s *Store) ImportUser(ctx context.Context, imported ImportedUser) (Result, 
 			imported.ExpiresAt.UTC().Format(time.RFC3339))
 	}
 
-	res, err := s.register(ctx, func(a *Attempt) (bus.User, error) {
+	res, err := s.register(ctx, func(a *Attempt) (record.User, error) {
 		if a.State().LastUserSequence() == 0 {
-			return bus.User{}, bus.E(bus.Conflict, "there is no first admin yet").
+			return record.User{}, bus.E(bus.Conflict, "there is no first admin yet").
 				WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
 		}
 

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 func newReaderInvite() bus.NewInvite {
@@ -12,11 +13,11 @@ func newReaderInvite() bus.NewInvite {
 
 // Joining with a personal invite grants its accounts, but joining again doesn't undo a revocation.
 func TestPersonalInviteGrantsAccounts(t *testing.T) {
-	f, key, invite := newFleet(t, 1), bus.RandomPublicKey(), newReaderInvite()
+	f, key, invite := newFleet(t, 1), record.RandomPublicKey(), newReaderInvite()
 	invite.DefaultAccount = "shop"
 	made, err := f.storeFor(root).CreateInvite(f.ctx, invite)
 	f.must(err)
-	join := func() (bus.User, bus.AccountGrant, bool) {
+	join := func() (record.User, record.AccountGrant, bool) {
 		f.must(errorOf(f.store.RedeemInvite(f.ctx, made.Token, key, "colleague")))
 		u, _, _ := f.cluster.State().User(key)
 		grant, isGranted := u.GrantFor("shop", f.cluster.State().Now)

@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/transition"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -148,16 +149,16 @@ func (s *Store) registerInvitedUser(ctx context.Context, inv invite, key bus.Use
 	}
 
 	// Rewrite the unchanged record, which waits until all services have confirmed it.
-	return s.updateUser(ctx, key, "registered", func(access.State, *bus.User) (bool, error) { return false, nil })
+	return s.updateUser(ctx, key, "registered", func(access.State, *record.User) (bool, error) { return false, nil })
 }
 
 // applyTo returns the new user u with the invite's expiry and its grants for application accounts. The grants are part
 // of the write that creates the user, so that joining again can't bring back a grant that an admin has revoked.
-func (i invite) applyTo(state access.State, u bus.User) bus.User {
+func (i invite) applyTo(state access.State, u record.User) record.User {
 	u.ExpiresAt = i.Until
 	if i.Access != 0 { // the duration of the access in seconds, as an alternative to Until
 		u.ExpiresAt = new(u.CreatedAt.Add(time.Duration(i.Access) * time.Second))
 	}
 	u.DefaultAccount = i.DefaultAccount
-	return transition.New(i.CreatedBy, state.Now).GrantToHost(u, i.Accounts, bus.User{} /* no previous holder of the username */)
+	return transition.New(i.CreatedBy, state.Now).GrantToHost(u, i.Accounts, record.User{} /* no previous holder of the username */)
 }

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/quorum"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -398,7 +399,7 @@ func AdminLostReason(state access.State, createdBy string, since time.Time) stri
 }
 
 // cannotInviteReason returns why a user's invites are invalid, or "" if they are valid: only an active admin may invite.
-func cannotInviteReason(u bus.User, now time.Time) string {
+func cannotInviteReason(u record.User, now time.Time) string {
 	switch {
 	case u.RotatedTo != nil:
 		return fmt.Sprintf("%s made it with a key that is replaced", u.Handle)

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/secrets"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // SetIssuer registers an issuer, a platform that signs tokens for its pods or jobs. If the issuer exists with other
@@ -98,7 +99,7 @@ func checkIssuerChange(state access.State, changedBy string, name bus.IssuerName
 	switch {
 	case state.UserRecordCount() == 0: // Bootstrap requires that no record exists yet
 		return bus.E(bus.Conflict, "this cluster has no admin yet").WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
-	case !exists && len(registered) >= bus.MaxIssuers:
+	case !exists && len(registered) >= record.MaxIssuers:
 		return bus.E(bus.Conflict, "the cluster has %d issuers, which is the limit", len(registered)).WithHint("unibusctl issuer list")
 	case exists && old.URL != settings.URL: // at another platform, the workload logins' claims would identify somebody else
 		return checkIssuerUnused(state, name, "get another URL")

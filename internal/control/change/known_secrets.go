@@ -11,6 +11,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/impact"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -49,13 +51,13 @@ func Departed(state access.State, k bus.UserKey) (d bus.DepartedUser, ok bool) {
 }
 
 // hasDeparted reports whether u is the newest record of a user who has no access.
-func hasDeparted(u bus.User, now time.Time) bool {
+func hasDeparted(u record.User, now time.Time) bool {
 	isNewestRecord := u.Handle != "" && u.RotatedTo == nil && u.Becomes == ""
 	return isNewestRecord && !u.Kind().IsHook() && !u.ActiveAt(now)
 }
 
 // departureTime returns when u, who has no access, lost it. It is nil if the record is too old to say.
-func departureTime(u bus.User) *time.Time {
+func departureTime(u record.User) *time.Time {
 	switch u.Status {
 	case bus.Revoked:
 		return u.RevokedAt
@@ -66,14 +68,14 @@ func departureTime(u bus.User) *time.Time {
 	}
 }
 
-func describeDeparted(state access.State, index *access.SeenIndex, u bus.User) bus.DepartedUser {
+func describeDeparted(state access.State, index *access.SeenIndex, u record.User) bus.DepartedUser {
 	before := access.UserAccess(state, u)
 	before.Seen = index.SeenBy(u.Key)
 	before.Seen.Invites = usableInvites(reusableInvitesSeenBy(state, u.Key), state.Now) // the user's other invites ended with their access
 
 	after := before
 	after.User.Status = bus.Revoked
-	left := bus.ConsequencesOf(before, after, state.Now).Left
+	left := impact.ConsequencesOf(before, after, state.Now).Left
 
 	kept := keptSecrets(u)
 	undecided := selectSecrets(left, func(id string) bool { return !kept[id] })
@@ -82,7 +84,7 @@ func describeDeparted(state access.State, index *access.SeenIndex, u bus.User) b
 
 // keptSecrets returns the IDs of the secrets that an admin has kept since u lost access. A decision from an earlier
 // absence, such as a suspension during a holiday, doesn't count.
-func keptSecrets(u bus.User) map[string]bool {
+func keptSecrets(u record.User) map[string]bool {
 	since := departureTime(u)
 	if u.KeptSecrets == nil || u.SecretsKeptAt == nil || (since != nil && u.SecretsKeptAt.Before(*since)) {
 		return nil
@@ -95,7 +97,7 @@ func keptSecrets(u bus.User) map[string]bool {
 	return kept
 }
 
-// selectSecrets returns the secrets in c for whose ID isSelected returns true. The IDs are those of bus.User.KeptSecrets.
+// selectSecrets returns the secrets in c for whose ID isSelected returns true. The IDs are those of record.User.KeptSecrets.
 func selectSecrets(c bus.Credentials, isSelected func(id string) bool) bus.Credentials {
 	return bus.Credentials{
 		Keys:    selectByID(c.Keys, func(u bus.UserInfo) string { return "key " + u.NKey }, isSelected),
@@ -153,7 +155,7 @@ func (s *Store) KeepSecrets(ctx context.Context, k bus.UserKey) (Result, error) 
 	})
 }
 
-func checkMayKeepSecrets(state access.State, u bus.User) error {
+func checkMayKeepSecrets(state access.State, u record.User) error {
 	if !hasDeparted(u, state.Now) {
 		return bus.E(bus.Conflict, "can't keep the secrets that %s knows, because that user isn't revoked, suspended or expired", u.Handle).
 			WithHint("unibusctl user show %s", u.Handle)
@@ -173,7 +175,7 @@ func (s *Store) EndOldHookSecrets(ctx context.Context, id bus.RoomID, name bus.H
 		return Result{}, err
 	}
 
-	return s.updateHook(ctx, key, func(_ access.State, u *bus.User) (string, error) {
+	return s.updateHook(ctx, key, func(_ access.State, u *record.User) (string, error) {
 		hook := *u.Hook
 		hook.Secrets = hook.Secrets[:min(len(hook.Secrets), 1)]
 		u.Hook = &hook

@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -29,7 +30,7 @@ func TestSecretsAreReportedUntilKept(t *testing.T) {
 	const both = "ann: 1 keys, 1 tokens, 0 hooks"
 	w, ctx := newSecretsWorld(t), t.Context()
 	w.createToken(w.as(w.ann), bus.NewLoginToken{Permanent: true})
-	unmarked := w.add("bot", w.ann.NKey(), func(*bus.User) {})
+	unmarked := w.add("bot", w.ann.NKey(), func(*record.User) {})
 	w.wantUndecided("while ann has access", "")
 	if _, err := w.Store.KeepSecrets(ctx, w.ann); bus.CodeOf(err) != bus.Conflict {
 		t.Errorf("keeping the secrets of an active user: %v", err)
@@ -86,12 +87,12 @@ func TestReplacedSecretsAreReportedUntilTheyEnd(t *testing.T) {
 	renewed, err := w.Store.RenewHook(ctx, room.ID, "ci", nil)
 	w.must(Result{}, err)
 	w.wantUndecided("during the overlap", "ann: 0 keys, 1 tokens, 1 hooks")
-	if d, _ := Departed(w.State(), w.ann); !d.Left.Hooks[0].SeenOnlyOld || !bus.OldSecretEnd(d.Left.Hooks[0]).Equal(w.State().Now.Add(time.Hour)) {
+	if d, _ := Departed(w.State(), w.ann); !d.Left.Hooks[0].SeenOnlyOld || !record.OldSecretEnd(d.Left.Hooks[0]).Equal(w.State().Now.Add(time.Hour)) {
 		t.Errorf("the renewed hook is %+v", d.Left.Hooks[0])
 	}
 
 	w.must(w.Store.EndOldHookSecrets(ctx, room.ID, "ci"))
-	if hash := bus.HashHookSecret(renewed.Secret); !w.State().HookBySecret(hash).MayPostWithSecret(hash, w.State().Now) {
+	if hash := record.HashHookSecret(renewed.Secret); !w.State().HookBySecret(hash).MayPostWithSecret(hash, w.State().Now) {
 		t.Error("the hook's new secret has ended too")
 	}
 	w.wait(24 * time.Hour)

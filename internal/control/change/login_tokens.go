@@ -9,18 +9,19 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // AddLoginToken stores a new login token for a user, and returns its public data. token is the result of
-// bus.GenerateLoginToken, and request has its settings.
+// record.GenerateLoginToken, and request has its settings.
 func (s *Store) AddLoginToken(
-	ctx context.Context, userKey bus.UserKey, token bus.LoginToken, request bus.NewLoginToken,
+	ctx context.Context, userKey bus.UserKey, token record.LoginToken, request bus.NewLoginToken,
 ) (info bus.LoginTokenInfo, res Result, err error) {
 	if err := request.Validate(); err != nil {
 		return info, res, err
 	}
 
-	res, err = s.updateLogins(ctx, userKey, func(state access.State, user bus.User) (loginChange, error) {
+	res, err = s.updateLogins(ctx, userKey, func(state access.State, user record.User) (loginChange, error) {
 		updated, err := addLoginToken(state, s.caller.Name, user, token, request)
 		stored, _ := updated.LoginToken(token.ID)
 		info = access.TokenInfo(updated, stored, state.Now)
@@ -31,7 +32,7 @@ func (s *Store) AddLoginToken(
 
 // addLoginToken returns user with a new login token added. token supplies the ID and the hash of the secret, and
 // request the settings. creator is who will see the secret. It returns an error if creator may not create such a token.
-func addLoginToken(state access.State, creator string, user bus.User, token bus.LoginToken, request bus.NewLoginToken) (bus.User, error) {
+func addLoginToken(state access.State, creator string, user record.User, token record.LoginToken, request bus.NewLoginToken) (record.User, error) {
 	if err := checkNewLoginToken(state, creator, user, request.Account); err != nil {
 		return user, err
 	}
@@ -63,8 +64,8 @@ func addLoginToken(state access.State, creator string, user bus.User, token bus.
 
 	// At the limit, make room by dropping the oldest token that no longer works.
 	tokens := slices.Clone(user.LoginTokens())
-	if len(tokens) >= bus.MaxLoginTokens {
-		i := slices.IndexFunc(tokens, func(t bus.LoginToken) bool { return user.TokenEnd(t, state.Now) != "" }) // TokenEnd says why a token no longer works
+	if len(tokens) >= record.MaxLoginTokens {
+		i := slices.IndexFunc(tokens, func(t record.LoginToken) bool { return user.TokenEnd(t, state.Now) != "" }) // TokenEnd says why a token no longer works
 		if i < 0 {
 			return user, bus.E(bus.Conflict, "%s has %d login tokens, the most a user may have", user.Handle, len(tokens)).
 				WithHint("unibusctl token list --user %s", user.Handle)
@@ -76,7 +77,7 @@ func addLoginToken(state access.State, creator string, user bus.User, token bus.
 
 // checkNewLoginToken returns an error if creator may not create a login token for user in this application account. An
 // empty account means a token for rooms.
-func checkNewLoginToken(state access.State, creator string, user bus.User, account bus.AppAccount) error {
+func checkNewLoginToken(state access.State, creator string, user record.User, account bus.AppAccount) error {
 	if err := checkUserMutable(user); err != nil {
 		return err
 	}
@@ -102,7 +103,7 @@ func checkNewLoginToken(state access.State, creator string, user bus.User, accou
 
 // checkNewLeafToken returns an error if creator may not create a token with which user connects to account as a leaf
 // node.
-func checkNewLeafToken(state access.State, creator string, user bus.User, account bus.AppAccount) error {
+func checkNewLeafToken(state access.State, creator string, user record.User, account bus.AppAccount) error {
 	switch {
 	case !user.Kind().IsMachine():
 		return bus.E(bus.Forbidden, "%s is a person, and only a machine can be a leaf node", user.Handle).
@@ -119,9 +120,9 @@ func checkNewLeafToken(state access.State, creator string, user bus.User, accoun
 
 // RevokeLoginToken revokes user k's login token permanently, and closes the connections that have used it.
 func (s *Store) RevokeLoginToken(ctx context.Context, k bus.UserKey, id string) (Result, error) {
-	return s.updateLogins(ctx, k, func(_ access.State, u bus.User) (loginChange, error) {
+	return s.updateLogins(ctx, k, func(_ access.State, u record.User) (loginChange, error) {
 		tokens := slices.Clone(u.LoginTokens())
-		i := slices.IndexFunc(tokens, func(t bus.LoginToken) bool { return t.ID == id })
+		i := slices.IndexFunc(tokens, func(t record.LoginToken) bool { return t.ID == id })
 		if i < 0 {
 			return loginChange{}, TokenNotFoundError(id)
 		}
@@ -140,7 +141,7 @@ func TokenNotFoundError(id string) error {
 // markEndedLogins returns newUser, the next version of the record oldUser, with its dead logins marked. A login token
 // or workload login that doesn't work under either version is marked as ended, so that no later change makes it work
 // again. The old version counts too, because a token may have stopped working through an expiry, which writes nothing.
-func markEndedLogins(oldUser, newUser bus.User, now time.Time) bus.User {
+func markEndedLogins(oldUser, newUser record.User, now time.Time) record.User {
 	tokens := slices.Clone(newUser.LoginTokens())
 	for i, t := range tokens {
 		if _, existed := oldUser.LoginToken(t.ID); existed {
@@ -150,7 +151,7 @@ func markEndedLogins(oldUser, newUser bus.User, now time.Time) bus.User {
 	return markEndedWorkloads(oldUser, newUser.WithLoginTokens(tokens), now)
 }
 
-func countValidTokens(u bus.User, now time.Time) (n int) {
+func countValidTokens(u record.User, now time.Time) (n int) {
 	for _, t := range u.LoginTokens() {
 		if u.TokenEnd(t, now) == "" {
 			n++
@@ -160,8 +161,8 @@ func countValidTokens(u bus.User, now time.Time) (n int) {
 }
 
 // revokesLoginToken reports whether a token that had not ended in oldUser is revoked in newUser.
-func revokesLoginToken(oldUser, newUser bus.User) bool {
-	return slices.ContainsFunc(newUser.LoginTokens(), func(t bus.LoginToken) bool {
+func revokesLoginToken(oldUser, newUser record.User) bool {
+	return slices.ContainsFunc(newUser.LoginTokens(), func(t record.LoginToken) bool {
 		old, existed := oldUser.LoginToken(t.ID)
 		return existed && old.Ended == "" && t.Ended == bus.TokenRevoked
 	})

@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/transition"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -58,7 +59,7 @@ func CheckMachineSetup(state access.State, caller Caller, setup bus.MachineSetup
 // checkRestoresNoEndedAccess rejects a machine user's setup if it includes an account or a room to which the user's
 // access has ended. A script that replaces a credential repeats the flags with which it was created, so even explicit
 // permissions don't show that anybody wants to undo a revocation.
-func checkRestoresNoEndedAccess(state access.State, user bus.User, setup bus.MachineSetup) error {
+func checkRestoresNoEndedAccess(state access.State, user record.User, setup bus.MachineSetup) error {
 	for _, account := range setup.Accounts {
 		// The user has a grant of their own on record, but no access: the grant has ended.
 		_, hadGrant := user.OwnGrant(account, state.Now)
@@ -84,10 +85,10 @@ func checkRestoresNoEndedAccess(state access.State, user bus.User, setup bus.Mac
 // planMachineUser is a dry run of setting up a machine user. The real setup has two steps: register a key, and then
 // patch the user with the machine flag, role and expiry. It returns the record after both steps, and the error that
 // either would produce. It writes nothing.
-func planMachineUser(state access.State, caller Caller, setup bus.MachineSetup) (bus.User, error) {
+func planMachineUser(state access.State, caller Caller, setup bus.MachineSetup) (record.User, error) {
 	// Step 1, for a new user. A random key stands in for the real one.
-	afterRegistration := bus.User{
-		V: bus.UserVersion, Key: bus.RandomPublicKey(), Handle: setup.Handle, Role: bus.Member, Status: bus.Active,
+	afterRegistration := record.User{
+		V: record.UserVersion, Key: record.RandomPublicKey(), Handle: setup.Handle, Role: bus.Member, Status: bus.Active,
 		CreatedAt: state.Now, CreatedBy: caller.Name, ExpiresAt: newUserExpiry(state, caller, bus.Member, nil),
 	}
 
@@ -118,7 +119,7 @@ func planMachineUser(state access.State, caller Caller, setup bus.MachineSetup) 
 
 	return afterPatch, cmp.Or(
 		patch.Validate(state.Now),
-		mayChangeUser(state, caller, bus.User{}, afterRegistration), // step 1: from no user to the registered one
+		mayChangeUser(state, caller, record.User{}, afterRegistration), // step 1: from no user to the registered one
 		checkRoleNotOverriddenByGroup(state, afterRegistration, patch),
 		checkLastAdmin(state, afterRegistration, afterPatch),
 		mayChangeUser(state, caller, afterRegistration, afterPatch), // step 2
@@ -135,7 +136,7 @@ type draft struct {
 
 // newDraft returns a scratch state with the records needed to try out changes that the admin caller makes to user.
 // These are the records of both, the single sign-on settings, and the memberships and rooms of user.
-func newDraft(state access.State, caller Caller, user bus.User) *draft {
+func newDraft(state access.State, caller Caller, user record.User) *draft {
 	d := &draft{stored: state, table: access.NewTable(access.Keep{})}
 	if admin, _, isUser := state.User(caller.Key); isUser {
 		d.put(admin.Key.Hex(), admin)

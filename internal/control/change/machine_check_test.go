@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 )
 
 // The check accepts and refuses what the Store then does, also where only several steps together go beyond a limit.
@@ -66,7 +67,7 @@ func TestMachineCheckAgreesWithStore(t *testing.T) {
 }
 
 func (s *workloadSite) setUpMachine(setup bus.MachineSetup) error {
-	store, ctx, key := s.cluster.Store, s.Context(), bus.RandomPublicKey()
+	store, ctx, key := s.cluster.Store, s.Context(), record.RandomPublicKey()
 	if setup.Replace {
 		s.must(store.RotateUser(ctx, s.machine, key))
 	} else {

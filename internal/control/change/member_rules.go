@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/transition"
 )
 
@@ -33,7 +34,7 @@ func (g grantCommand) specifiesTopics() bool { return g.Topics != nil || g.AllTo
 // decideGrant works out what happens when a caller adds a user to a room or changes their role. It returns the new
 // membership or invitation, or an error if the caller may not make the change. isRepeated is true if the user has this
 // invitation already, so that nothing needs to be written. The room and the user must be active.
-func decideGrant(state access.State, grant grantCommand) (next bus.Membership, isRepeated bool, err error) {
+func decideGrant(state access.State, grant grantCommand) (next record.Membership, isRepeated bool, err error) {
 	// An ordinary user needs somebody's consent to add them to a room. Admins and operators don't.
 	callerKey, needsConsent := callerNeedingConsent(state, grant.caller, grant.user)
 	needsConsent = needsConsent && !grant.Asked // Asked: the user requested access, and so has agreed
@@ -76,7 +77,7 @@ func decideGrant(state access.State, grant grantCommand) (next bus.Membership, i
 		if err := checkAddRateLimit(state, callerKey, grant.user); err != nil {
 			return next, false, err
 		}
-		next.Adds = append(next.Adds, bus.MemberAdd{By: callerKey, At: *timestampOf(state)})
+		next.Adds = append(next.Adds, record.MemberAdd{By: callerKey, At: *timestampOf(state)})
 	}
 
 	if old.Status != bus.Present && next.Status == bus.Present {
@@ -96,7 +97,7 @@ func transitionsBy(c Caller, state access.State) transition.Change {
 // A membership can depend on two outside things. One that came from a single sign-on group ends when the user leaves
 // the group. A temporary role that was approved automatically ends when the user leaves the "trusted" room that
 // qualified them.
-func applyGrant(state access.State, grant grantCommand, old bus.Membership, inviteOnly bool) bus.Membership {
+func applyGrant(state access.State, grant grantCommand, old record.Membership, inviteOnly bool) record.Membership {
 	edit := transitionsBy(grant.caller, state)
 	next := old
 	if grant.specifiesTopics() {
@@ -151,12 +152,12 @@ func applyGrant(state access.State, grant grantCommand, old bus.Membership, invi
 
 // onlyLimitsGroupMemberTopics reports whether g repeats the role that old has from a single sign-on group, only to set
 // the topics.
-func (g grantCommand) onlyLimitsGroupMemberTopics(old bus.Membership) bool {
+func (g grantCommand) onlyLimitsGroupMemberTopics(old record.Membership) bool {
 	return transition.IsByGroup(old) && g.specifiesTopics() && g.ExpiresAt == nil && g.Role == old.PermanentRole()
 }
 
 // repeatsExpiry reports whether g keeps old's expiry without raising the role, and doesn't approve an access request.
-func (g grantCommand) repeatsExpiry(old bus.Membership) bool {
+func (g grantCommand) repeatsExpiry(old record.Membership) bool {
 	return !g.Asked && sameTime(g.ExpiresAt, old.ExpiresAt) && g.Role.Rank() <= old.Role.Rank()
 }
 
@@ -168,7 +169,7 @@ func (g grantCommand) repeatsExpiry(old bus.Membership) bool {
 //
 // The second case is limited to requests, because asking for an hour shouldn't cut short a role that lasts a day. An
 // owner who grants an hour directly does mean to change the expiry.
-func (g grantCommand) keepsExistingRole(old bus.Membership) bool {
+func (g grantCommand) keepsExistingRole(old record.Membership) bool {
 	if old.PermanentRole().Rank() >= g.Role.Rank() {
 		return true
 	}
@@ -181,7 +182,7 @@ func (g grantCommand) keepsExistingRole(old bus.Membership) bool {
 
 // checkMayGrantIncrease enforces that nobody gives more access than they have. If the membership next gives more than
 // old, it returns an error unless grant's caller may give the difference.
-func checkMayGrantIncrease(state access.State, grant grantCommand, old, next bus.Membership) error {
+func checkMayGrantIncrease(state access.State, grant grantCommand, old, next record.Membership) error {
 	increase := transition.Compare(old, next) // a flag for each way in which next gives more
 
 	// trustedRoom is set if an access request is approved automatically. The caller is then the requester, and the
@@ -214,7 +215,7 @@ func mayGrantUntil(state access.State, g grantCommand, until *time.Time, givesCo
 //
 // This gives owners a way to vouch for a member. Suppose that a temporary owner once added a permanent member, which is
 // now reported as a violation. A permanent owner repeats the grant and becomes the grantor, and the report goes away.
-func takesResponsibility(state access.State, grant grantCommand, old, next bus.Membership) bool {
+func takesResponsibility(state access.State, grant grantCommand, old, next record.Membership) bool {
 	// This doesn't apply to new members, to memberships from a single sign-on group, or to the caller's own membership.
 	if old.Status != bus.Present || transition.IsByGroup(old) || grant.caller.Name == grant.user.NKey() {
 		return false
@@ -239,11 +240,11 @@ func takesResponsibility(state access.State, grant grantCommand, old, next bus.M
 }
 
 // isSameInvitation reports whether old is a valid invitation to the membership that next describes.
-func isSameInvitation(state access.State, old, next bus.Membership) bool {
+func isSameInvitation(state access.State, old, next record.Membership) bool {
 	checked, _ := state.Invitation(old)
 	return checked.Status == bus.Invited && hasSamePermissions(old, next) && bytes.Equal(old.Admission, next.Admission)
 }
 
-func hasSamePermissions(a, b bus.Membership) bool {
+func hasSamePermissions(a, b record.Membership) bool {
 	return a.Role == b.Role && sameTime(a.ExpiresAt, b.ExpiresAt) && a.Afterwards == b.Afterwards && a.Topics.Equal(b.Topics)
 }

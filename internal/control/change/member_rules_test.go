@@ -8,6 +8,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 )
 
 func (f *fleet) grant(by int, id bus.RoomID, who int, g bus.MemberGrant) error {
@@ -103,7 +104,7 @@ func TestRotationIgnoresPatternLimit(t *testing.T) {
 	f.useAllPatterns(cat)
 	wantRefusal(t, f.grant(root, "lab", cat, bus.MemberGrant{Role: bus.Writer, Topics: hostTopics}), bus.Conflict, "130 topic patterns")
 
-	next := bus.RandomPublicKey()
+	next := record.RandomPublicKey()
 	f.must(errorOf(f.store.RotateUser(f.ctx, f.keys[cat], next)))
 	f.keys[cat] = next
 	f.wantMember("ops", cat, "present writer, "+hostTopics.String())
@@ -114,7 +115,7 @@ func TestImportKeepsLimitsOfFormerKey(t *testing.T) {
 	f := newFleet(t, 1)
 	f.must(f.grant(root, "ops", cat, bus.MemberGrant{Role: bus.Writer, Topics: hostTopics}))
 	f.must(errorOf(f.store.RemoveMember(f.ctx, "ops", f.keys[cat])))
-	next := bus.RandomPublicKey()
+	next := record.RandomPublicKey()
 	f.must(errorOf(f.store.RotateUser(f.ctx, f.keys[cat], next)))
 	f.keys[cat] = next
 	wantRefusal(t, errorOf(f.store.ImportMember(f.ctx, "ops", next, bus.Owner)), bus.Conflict, "was limited")

@@ -5,6 +5,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/transition"
 )
 
@@ -12,7 +13,7 @@ import (
 
 // checkTermIsNamed returns an error if the membership next, the result of grant, lasts longer than grant says. old is
 // the membership before.
-func checkTermIsNamed(state access.State, grant grantCommand, old, next bus.Membership) error {
+func checkTermIsNamed(state access.State, grant grantCommand, old, next record.Membership) error {
 	// Replace states all of a member's roles. An access request only asks for at least a role, for at least a time.
 	if grant.Replace || grant.Asked {
 		return nil
@@ -36,7 +37,7 @@ func checkTermIsNamed(state access.State, grant grantCommand, old, next bus.Memb
 
 // unnamedTermError returns the error for a grant without an expiry that would let a member keep a role for longer than
 // they would have kept old. howLong describes the new term.
-func unnamedTermError(state access.State, grant grantCommand, old bus.Membership, howLong string) error {
+func unnamedTermError(state access.State, grant grantCommand, old record.Membership, howLong string) error {
 	hint := "to make the role permanent: " + roomAddCommand(state, grant, "never")
 	if isPromotion := grant.Role.Rank() > old.PermanentRole().Rank(); isPromotion {
 		expires := "8h"
@@ -52,7 +53,7 @@ func unnamedTermError(state access.State, grant grantCommand, old bus.Membership
 }
 
 // ineffectiveExpiryError returns the error for a temporary grant of a role that old includes permanently.
-func ineffectiveExpiryError(state access.State, grant grantCommand, old bus.Membership) error {
+func ineffectiveExpiryError(state access.State, grant grantCommand, old record.Membership) error {
 	name := state.NameOf(grant.user)
 	return bus.E(bus.Conflict, "the expiry was not set, because %s is a permanent %s of room %s, and would stay so after the expiry. "+
 		"Only a higher role can be temporary, unless you remove the member first (or set replace in the API)", name, old.PermanentRole(), grant.room).

@@ -6,12 +6,13 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/transition"
 )
 
 // putMembership writes the membership m, unless it has too many topic patterns, and waits until the change is
 // confirmed. It calls the functions in releases between the write and the wait.
-func (a *Attempt) putMembership(ctx context.Context, m bus.Membership, cond writeCondition, releases ...func()) (Result, error) {
+func (a *Attempt) putMembership(ctx context.Context, m record.Membership, cond writeCondition, releases ...func()) (Result, error) {
 	if err := checkPatternLimit(a.State(), m); err != nil {
 		return Result{}, err
 	}
@@ -20,7 +21,7 @@ func (a *Attempt) putMembership(ctx context.Context, m bus.Membership, cond writ
 
 // writeMembership writes the membership m and waits until the change is confirmed. It returns a bus.Conflict error if the user's
 // key has been rotated meanwhile, because the rotation may have copied the previous membership.
-func (a *Attempt) writeMembership(ctx context.Context, m bus.Membership, cond writeCondition, releases ...func()) (Result, error) {
+func (a *Attempt) writeMembership(ctx context.Context, m record.Membership, cond writeCondition, releases ...func()) (Result, error) {
 	res, err := a.writeAndConfirm(ctx, access.MemberKey(m.Room, m.User), m, cond, releases...)
 	if u, _, _ := a.State().User(m.User); err == nil && u.RotatedTo != nil {
 		return res, checkUserMutable(u)
@@ -109,7 +110,7 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, userKey bus.User
 
 // describeGrant returns a one-line summary of a grant that has given the user called name the membership m, such as
 // "ann is now writer in room ops". If isUnchanged is set, the summary starts with "already_" and the role.
-func describeGrant(name string, m bus.Membership, isUnchanged bool) string {
+func describeGrant(name string, m record.Membership, isUnchanged bool) string {
 	switch {
 	case m.Status == bus.Invited:
 		return fmt.Sprintf("invited %s to room %s as %s%s%s; they have to accept",
@@ -133,7 +134,7 @@ func (a *Attempt) holdRequest(state access.State, id bus.RoomID, requester bus.U
 
 // formatTerm returns "" for a permanent role, " until TIME" for a temporary one, and " until TIME, then reader again" if
 // an earlier role returns at the expiry.
-func formatTerm(m bus.Membership) string {
+func formatTerm(m record.Membership) string {
 	switch {
 	case m.ExpiresAt == nil:
 		return ""

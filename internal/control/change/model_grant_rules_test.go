@@ -6,14 +6,14 @@ import (
 	"reflect"
 	"slices"
 
-	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // This file checks the two rules of model_rules_test.go for grants: now, at every later expiry, and if the person leaves their
 // groups. It reads only the records before and after a step, and what the step names.
 
 // termsOf returns what a record gives in the account at a time.
-func termsOf(u bus.User, at modelTime) terms {
+func termsOf(u record.User, at modelTime) terms {
 	g, ok := u.GrantFor(shop, *at.time())
 	if !ok {
 		return terms{}
@@ -21,11 +21,11 @@ func termsOf(u bus.User, at modelTime) terms {
 	return terms{rightSetOf(g.AccountRights), cmp.Or(int(g.MaxConnections), unlimited)}
 }
 
-func withoutGroups(u bus.User) bus.User {
-	return u.WithAccountGrants(slices.DeleteFunc(slices.Clone(u.AccountGrants()), bus.AccountGrant.IsByGroup))
+func withoutGroups(u record.User) record.User {
+	return u.WithAccountGrants(slices.DeleteFunc(slices.Clone(u.AccountGrants()), record.AccountGrant.IsByGroup))
 }
 
-func (r *run) readUsers() (all [operator]bus.User) {
+func (r *run) readUsers() (all [operator]record.User) {
 	state := r.cluster.State()
 	for who, k := range r.keys {
 		all[who], _, _ = state.User(k)
@@ -72,7 +72,7 @@ func (r *run) watchGrantRules(s step) func() string {
 
 // A grantChange is one person's record before and after a step.
 type grantChange struct {
-	was, is bus.User
+	was, is record.User
 	times   []modelTime // now, and each later time at which a grant may expire
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 )
 
 // This file has the model's grants for the application account, and their operations. Rights are sets of sample subjects here,
@@ -331,9 +332,9 @@ func (req grantRequest) change() bus.GrantChange {
 	case req.role != none:
 		c = bus.GrantExactly(req.role.rights())
 	case req.denies == publishCancel:
-		c = bus.ChangeRights(&bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Deny: []string{"orders.cancel"}}}, false)
+		c = record.ChangeRights(&bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Deny: []string{"orders.cancel"}}}, false)
 	case req.denies == subscribeHR:
-		c = bus.ChangeRights(&bus.AccountRights{Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Deny: []string{"hr.>"}}}, false)
+		c = record.ChangeRights(&bus.AccountRights{Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Deny: []string{"hr.>"}}}, false)
 	}
 	if req.connections != 0 {
 		c.MaxConnections = new(bus.ConnectionLimit(req.connections % unlimited))
@@ -553,7 +554,7 @@ func grantShop(r *run, s step) *plan {
 
 // replaceCredential makes the calls of credential create --replace --account shop.
 func replaceCredential(r *run, s step) *plan {
-	p, k := &r.people[s.who], bus.RandomPublicKey()
+	p, k := &r.people[s.who], record.RandomPublicKey()
 	if !r.isAdmin(s.by) || !r.exists(s.who) || !p.machine || s.by == s.who {
 		return nil
 	}

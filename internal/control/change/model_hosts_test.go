@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -121,7 +122,7 @@ func (r *run) pickFleet(s step) (number int, i *fleetInvite) {
 func pickHost(s step) int { return initialUsers + s.who%2 }
 
 func enrolHost(r *run, s step) *plan {
-	who, k := pickHost(s), bus.RandomPublicKey()
+	who, k := pickHost(s), record.RandomPublicKey()
 	number, i := r.pickFleet(s)
 	if i == nil || r.people[who].exists {
 		return nil
@@ -143,7 +144,7 @@ func enrolHost(r *run, s step) *plan {
 }
 
 func rebuildHost(r *run, s step) *plan {
-	who, k, absent := pickHost(s), bus.RandomPublicKey(), s.role != reader
+	who, k, absent := pickHost(s), record.RandomPublicKey(), s.role != reader
 	number, i := r.pickFleet(s)
 	old := r.people[who]
 	if i == nil || !old.exists {
@@ -275,7 +276,7 @@ func (b *backup) dropInviteSecrets() {
 }
 
 // strangerKey belongs to no user.
-var strangerKey = bus.RandomPublicKey()
+var strangerKey = record.RandomPublicKey()
 
 func (r *run) compareFleets() string {
 	for n, i := range r.fleets {

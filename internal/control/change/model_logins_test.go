@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // This file has the model's login tokens, and compares where each credential leads.
@@ -52,11 +53,11 @@ func setMachine(r *run, s step) *plan {
 
 func createToken(r *run, s step) *plan {
 	mayAsk := r.isAdmin(s.by) || (s.by == s.who && r.active(s.by))
-	if !mayAsk || !r.exists(s.who) || len(r.tokens) == bus.MaxLoginTokens {
+	if !mayAsk || !r.exists(s.who) || len(r.tokens) == record.MaxLoginTokens {
 		return nil
 	}
 	p := r.people[s.who]
-	_, stored := bus.GenerateLoginToken()
+	_, stored := record.GenerateLoginToken()
 	t := loginToken{id: stored.ID, who: s.who, forShop: s.n%3 != 0, byOther: s.by != s.who, until: r.until(s)}
 	n := bus.NewLoginToken{Permanent: s.minutes == never}
 	if !n.Permanent {

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -325,7 +326,7 @@ func hookSecret(r *run, s step) *plan {
 			if h.exists {
 				made, err = r.storeFor(s.by).RenewHook(r.ctx, rooms[s.room], hookNames[kind], &ttl)
 			} else {
-				made, err = r.storeFor(s.by).CreateHook(r.ctx, rooms[s.room], bus.RandomPublicKey(),
+				made, err = r.storeFor(s.by).CreateHook(r.ctx, rooms[s.room], record.RandomPublicKey(),
 					bus.NewHook{Name: hookNames[kind], TTL: ttl, Reads: kind == readToken})
 			}
 			return err
@@ -369,7 +370,7 @@ func addUser(r *run, s step) *plan {
 	if !r.isAdmin(s.by) || r.people[s.who].exists {
 		return nil
 	}
-	p, k := person{exists: true, admin: s.n == 0, expiry: never}, bus.RandomPublicKey()
+	p, k := person{exists: true, admin: s.n == 0, expiry: never}, record.RandomPublicKey()
 	if !p.admin {
 		p.expiry = r.expiryOf(s.by)
 	}
@@ -419,7 +420,7 @@ func redeemInvite(r *run, s step) *plan {
 	if s.n >= len(r.invites) || r.people[s.who].exists {
 		return nil
 	}
-	i, k := &r.invites[s.n], bus.RandomPublicKey()
+	i, k := &r.invites[s.n], record.RandomPublicKey()
 	p := person{exists: true, admin: i.admin, expiry: i.end}
 	if !p.admin {
 		p.expiry = min(p.expiry, r.expiryOf(i.history.creator))
@@ -529,7 +530,7 @@ func rotate(r *run, s step) *plan {
 	if !r.people[s.who].exists || (!r.isAdmin(s.by) && (s.by != s.who || !r.active(s.by))) {
 		return nil
 	}
-	k := bus.RandomPublicKey()
+	k := record.RandomPublicKey()
 	text := fmt.Sprintf("%s gives %s a new key", names[s.by], names[s.who])
 	failIn := 0
 	if s.by == operator && s.n > 0 {
@@ -558,7 +559,7 @@ func signIn(r *run, s step) *plan {
 	text := fmt.Sprintf("%s signs in, in the group %s", names[s.who], groupNames[group])
 	replace := p.account && s.n == 5
 	if replace || !p.exists {
-		k, text = bus.RandomPublicKey(), text+", with a new key"
+		k, text = record.RandomPublicKey(), text+", with a new key"
 	}
 	now := *r.now.time()
 	token := access.Token{

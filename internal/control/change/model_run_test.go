@@ -12,8 +12,10 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 )
 
 const stepsPerSeed = 40
@@ -122,7 +124,7 @@ func newRun(t *testing.T) *run {
 	store := r.cluster.Store
 	for who := range initialUsers {
 		r.people[who] = person{exists: true, admin: who == root, expiry: never}
-		r.keys[who] = bus.RandomPublicKey()
+		r.keys[who] = record.RandomPublicKey()
 		must(store.AddUser(r.ctx, r.keys[who], bus.Handle(names[who]), busRole(who == root)))
 	}
 	for room, who := range [...]int{1, root, 2} {
@@ -272,7 +274,7 @@ func (r *run) compare(later modelTime) (difference string) {
 		check(busRole, m.busRoleOf(who), "the role of %s", names[who])
 		invitations := state.Invitations(k)
 		publish, subscribe := a.Permissions()
-		check(hasRule(publish, bus.JetStreamPrefix(k)+".>"), true, "%s may use the gateway", names[who])
+		check(hasRule(publish, protocol.JetStreamPrefix(k)+".>"), true, "%s may use the gateway", names[who])
 		for room, id := range rooms {
 			got := none
 			if slices.ContainsFunc(a.Rooms, func(g access.Grant) bool { return g.Room == id }) {
@@ -282,8 +284,8 @@ func (r *run) compare(later modelTime) (difference string) {
 			topics := m.people[who].rooms[room].topics
 			writesAll := m.roleOf(who, room) >= writer && topics == allTopics
 			check(a.MayPublish(id, state.Now), writesAll, "%s may write in %s", names[who], id)
-			check(hasRule(publish, bus.RoomReply(id)), writesAll, "%s may ack jobs and respond in %s", names[who], id)
-			check(hasRule(subscribe, bus.RequestSubscribe(id)), writesAll, "%s may receive requests in %s", names[who], id)
+			check(hasRule(publish, protocol.RoomReply(id)), writesAll, "%s may ack jobs and respond in %s", names[who], id)
+			check(hasRule(subscribe, protocol.RequestSubscribe(id)), writesAll, "%s may receive requests in %s", names[who], id)
 			for _, topic := range []string{"cmd." + names[who] + ".run", "cmd.all.run", "cmd.other.run"} {
 				reads := m.roleOf(who, room) != none && topics.has(topic, who)
 				check(allowsSubject(subscribe, "feed."+string(id)+".U."+topic), reads, "%s may read %s in %s", names[who], topic, id)
@@ -307,7 +309,7 @@ func (r *run) compare(later modelTime) (difference string) {
 		check(info.GrantTo != "", m.rooms[room].grantTo != noRoom, "%s has a grant_to", id)
 	}
 	for i, s := range m.secrets {
-		hash := bus.HashHookSecret(s.text)
+		hash := record.HashHookSecret(s.text)
 		check(access.LookupReadToken(state, hash) != nil, s.kind == readToken &&
 			m.isSecretValid(s), "secret %d reads %s", i+1, rooms[s.room])
 		check(state.HookBySecret(hash).MayPostWithSecret(hash, state.Now), s.kind != readToken &&

@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 )
 
 // workloadSite is a cluster with the issuer prod, and the machine billing, which has shop and the workload login k8s.
@@ -22,9 +23,9 @@ type workloadSite struct {
 const prodURL = "https://kubernetes.example"
 
 func newWorkloadSite(t *testing.T) *workloadSite {
-	s := &workloadSite{T: t, cluster: change.NewMemory(startTime), machine: bus.RandomPublicKey()}
+	s := &workloadSite{T: t, cluster: change.NewMemory(startTime), machine: record.RandomPublicKey()}
 	s.rule = bus.WorkloadRule{Issuer: "prod", Account: shop, Claims: []bus.Claim{{Name: "sub", Value: "billing"}}}
-	s.must(s.cluster.Store.AddUser(t.Context(), bus.RandomPublicKey(), "root", bus.Admin))
+	s.must(s.cluster.Store.AddUser(t.Context(), record.RandomPublicKey(), "root", bus.Admin))
 	s.must(s.cluster.Store.AddUser(t.Context(), s.machine, "billing", bus.Member))
 	s.must(s.cluster.Store.PatchUser(t.Context(), s.machine, bus.UserPatch{Machine: new(true)}))
 	s.must(s.cluster.Store.GrantAccount(t.Context(), shop, s.machine, bus.GrantChange{}))
@@ -98,7 +99,7 @@ func TestTokenFromBeforeStaysRefused(t *testing.T) {
 // An ended login is dropped to make room for a new login only once the new login's NotBefore keeps the old tokens out.
 func TestEndedWorkloadLoginMakesRoom(t *testing.T) {
 	s := newWorkloadSite(t)
-	for n := 1; n < bus.MaxWorkloadLogins; n++ {
+	for n := 1; n < record.MaxWorkloadLogins; n++ {
 		s.must(s.cluster.Store.SetWorkloadLogin(t.Context(), s.machine, fmt.Sprint("n", n), s.rule, false))
 	}
 	s.must(s.cluster.Store.RevokeWorkloadLogin(t.Context(), s.machine, "k8s"))
@@ -133,7 +134,7 @@ func TestIssuerKeepsItsLogins(t *testing.T) {
 // Whoever sets an issuer's keys could log in for ever, so an admin with an expiry may not.
 func TestTemporaryAdminSetsNoIssuer(t *testing.T) {
 	s := newWorkloadSite(t)
-	k := bus.RandomPublicKey()
+	k := record.RandomPublicKey()
 	s.must(s.cluster.Store.AddUser(t.Context(), k, "temp", bus.Admin))
 	s.must(s.cluster.Store.PatchUser(t.Context(), k, bus.UserPatch{Expires: true, ExpiresAt: new(startTime.Add(time.Hour))}))
 	store := s.cluster.Store.As(change.Caller{Name: k.NKey(), Key: k})
@@ -145,7 +146,7 @@ func TestTemporaryAdminSetsNoIssuer(t *testing.T) {
 // The new key of an unfinished rotation has a copy of the login, which must not outlive the revoke of the original.
 func TestUnfinishedRotationKeepsNoWorkloadLogin(t *testing.T) {
 	s := newWorkloadSite(t)
-	next := bus.RandomPublicKey()
+	next := record.RandomPublicKey()
 	s.cluster.FailIn = 2
 	s.wantError("")(s.cluster.Store.RotateUser(t.Context(), s.machine, next))
 	s.cluster.FailIn = 0

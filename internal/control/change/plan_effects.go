@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/impact"
 	"unibus.internal/internal/control/transition"
 )
 
@@ -25,7 +26,7 @@ func (f effectFinder) find(oldState, newState access.State, k bus.UserKey) (bus.
 	before, after := userAccessIn(oldState, k), userAccessIn(newState, k)
 	effect := bus.UserEffect{User: after.User, RoleBefore: before.User.Role, Rooms: diffMemberships(oldState, newState, k)}
 
-	effect.Consequences = bus.ConsequencesOf(before, after, newState.Now)
+	effect.Consequences = impact.ConsequencesOf(before, after, newState.Now)
 	if !effect.Consequences.Narrows { // the secrets that a user knows matter only if they lose something
 		return effect, nil
 	}
@@ -45,7 +46,7 @@ func (f effectFinder) find(oldState, newState access.State, k bus.UserKey) (bus.
 			return !slices.ContainsFunc(effect.Rooms, func(d bus.MembershipDiff) bool { return d.Room == hook.Room })
 		})
 	}
-	effect.Consequences = bus.ConsequencesOf(before, after, newState.Now)
+	effect.Consequences = impact.ConsequencesOf(before, after, newState.Now)
 	return effect, nil
 }
 
@@ -108,10 +109,10 @@ func isSameTerms(a, b bus.MembershipTerms) bool {
 // outcomeOf compares the access that user k has without and with a whole plan, both now and after bus.ImminentLoss.
 func outcomeOf(initial, final access.State, k bus.UserKey) bus.UserOutcome {
 	after := userAccessIn(final, k)
-	outcome := bus.UserOutcome{User: after.User, LosesAccess: bus.ConsequencesOf(userAccessIn(initial, k), after, final.Now).LosesAccess}
+	outcome := bus.UserOutcome{User: after.User, LosesAccess: impact.ConsequencesOf(userAccessIn(initial, k), after, final.Now).LosesAccess}
 
 	for _, at := range []time.Time{final.Now, final.Now.Add(bus.ImminentLoss)} {
-		change := bus.ConsequencesOf(lastingAccessAt(initial, k, at), lastingAccessAt(final, k, at), at)
+		change := impact.ConsequencesOf(lastingAccessAt(initial, k, at), lastingAccessAt(final, k, at), at)
 		endsGrant := slices.ContainsFunc(change.Grants, func(d bus.GrantDiff) bool { return d.After == nil })
 		outcome.LosesAccessSoon = outcome.LosesAccessSoon || change.LosesAccess
 		outcome.LosesGrantSoon = outcome.LosesGrantSoon || endsGrant

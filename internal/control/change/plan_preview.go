@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // This file previews a list of changes. It has no rules of its own: it calls the methods that make the real changes,
@@ -209,7 +210,7 @@ func (r *planRun) setSSO(ctx context.Context, store *Store, settings bus.SSOSett
 	return firstErr
 }
 
-func ssoUsersAmong(state access.State, keys []bus.UserKey) (users []bus.User) {
+func ssoUsersAmong(state access.State, keys []bus.UserKey) (users []record.User) {
 	for _, k := range keys {
 		if u, _, exists := state.User(k); exists && followsSSOSettings(u) {
 			users = append(users, u)

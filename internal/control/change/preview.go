@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/transition"
 )
 
@@ -44,16 +45,16 @@ func PreviewFirstGrant(account bus.AppAccount, username bus.Handle, request bus.
 	if err != nil {
 		return bus.AccessPreview{}, err
 	}
-	return compareGrants(bus.User{Handle: username}, user, account, now), nil
+	return compareGrants(record.User{Handle: username}, user, account, now), nil
 }
 
 // compareGrants builds the preview of a request that turns the user record old into next.
-func compareGrants(old, next bus.User, account bus.AppAccount, now time.Time) bus.AccessPreview {
+func compareGrants(old, next record.User, account bus.AppAccount, now time.Time) bus.AccessPreview {
 	return bus.AccessPreview{Handle: old.Handle, Account: account, Before: grantPeriods(old, account, now), After: grantPeriods(next, account, now)}
 }
 
 // grantPeriods returns u's access to account from now on.
-func grantPeriods(u bus.User, account bus.AppAccount, now time.Time) []bus.AccessPeriod {
+func grantPeriods(u record.User, account bus.AppAccount, now time.Time) []bus.AccessPeriod {
 	periods := []bus.AccessPeriod{}
 	for _, p := range u.GrantPeriods(account, now) {
 		period := bus.AccessPeriod{ExpiresAt: p.ExpiresAt, ByGroup: p.IsByGroup(), Rights: &p.AccountRights, MaxConnections: p.MaxConnections}
@@ -81,7 +82,7 @@ func (s *Store) PreviewMember(id bus.RoomID, userKey bus.UserKey, grant bus.Memb
 }
 
 // planMembership makes the checks of Store.AdmitMember, and returns the membership that it would write.
-func planMembership(state access.State, grant grantCommand) (next bus.Membership, err error) {
+func planMembership(state access.State, grant grantCommand) (next record.Membership, err error) {
 	if err := cmp.Or(grant.Validate(state.Now), requireActiveRoom(state, grant.room), requireUserCanJoinRooms(state, grant.user)); err != nil {
 		return next, err
 	}
@@ -98,7 +99,7 @@ func planMembership(state access.State, grant grantCommand) (next bus.Membership
 }
 
 // membershipPeriods returns the access that m gives from now on: its present role, and any that follows its expiry.
-func membershipPeriods(m bus.Membership) []bus.AccessPeriod {
+func membershipPeriods(m record.Membership) []bus.AccessPeriod {
 	periods := []bus.AccessPeriod{}
 	var from *time.Time // nil means now
 
@@ -120,7 +121,7 @@ func membershipPeriods(m bus.Membership) []bus.AccessPeriod {
 
 // usableTopics returns the topic limits of m. A former writer keeps patterns for publishing but can't use them, so those
 // are left out.
-func usableTopics(m bus.Membership) *bus.TopicPermissions {
+func usableTopics(m record.Membership) *bus.TopicPermissions {
 	if m.Topics == nil || m.Role.MayPublish() {
 		return m.Topics
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -84,7 +85,7 @@ func TestPreviewMember(t *testing.T) {
 // A plan's preview writes nothing. Each change sees the earlier ones, and is judged by the rules of the real change.
 func TestPreviewPlanRunsOnACopy(t *testing.T) {
 	s := newWorkloadSite(t)
-	store, ann := s.cluster.Store, bus.RandomPublicKey()
+	store, ann := s.cluster.Store, record.RandomPublicKey()
 	recordsBefore := len(s.cluster.Records(stream.Users)) + len(s.cluster.Records(stream.Handles))
 	machineBefore, _, _ := store.State().User(s.machine)
 

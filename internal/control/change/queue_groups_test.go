@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 )
 
@@ -12,7 +13,7 @@ func TestRoomMadeDurableUsesReservedQueue(t *testing.T) {
 	room := bus.Room{V: bus.RoomVersion, ID: "jobs", Status: bus.RoomActive, Creator: alice}
 	r.put(access.RoomKey(room.ID), room)
 	durable, err := applyRoomPatch(s.State(), room, bus.RoomPatch{Durable: true})
-	if got := bus.RecorderQueue(durable); err != nil || got != "_unibus.recorder" {
+	if got := protocol.RecorderQueue(durable); err != nil || got != "_unibus.recorder" {
 		t.Errorf("recorders use %q: %v", got, err)
 	}
 }
@@ -38,7 +39,7 @@ func TestRecorderQueueNeverChanges(t *testing.T) {
 		DurableSince: new(s.State().Now),
 	}
 	room, err := applyRoomPatch(s.State(), room, bus.RoomPatch{Durable: true, RestrictQueues: new(true)})
-	if got := bus.RecorderQueue(room); err != nil || got != "recorder" || !room.RestrictQueues {
+	if got := protocol.RecorderQueue(room); err != nil || got != "recorder" || !room.RestrictQueues {
 		t.Errorf("recorders use %q: %v", got, err)
 	}
 }

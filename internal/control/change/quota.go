@@ -5,6 +5,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -49,8 +50,8 @@ func checkBucketQuota(role bus.Role, exempt bool, bucket string, usedFraction fl
 // cannot fill a bucket.
 func isQuotaExempt(oldRecord, newRecord any) bool {
 	switch next := newRecord.(type) {
-	case bus.User:
-		old, known := oldRecord.(bus.User)
+	case record.User:
+		old, known := oldRecord.(record.User)
 		removesAccess := old.Status == bus.Active && next.Status != bus.Active
 		finishesRotation := old.Becomes != "" && next.Becomes == "" // Becomes is set on a new key until its rotation finishes
 		return known && (removesAccess || finishesRotation || revokesLoginToken(old, next))
@@ -59,8 +60,8 @@ func isQuotaExempt(oldRecord, newRecord any) bool {
 		archives := old.Status == bus.RoomActive && next.Status == bus.RoomArchived
 		purges := !old.Purged && next.Purged
 		return known && (archives || purges || next.Hidden != old.Hidden) // Hidden lists the deleted messages
-	case bus.Membership:
-		old, known := oldRecord.(bus.Membership)
+	case record.Membership:
+		old, known := oldRecord.(record.Membership)
 		limitsTopics := old.Topics == nil && next.Topics != nil
 		narrows := next.Status == bus.Removed || next.Role.Rank() < old.Role.Rank() || limitsTopics
 		declines := old.Status == bus.Invited && next.Status == bus.Declined
@@ -80,9 +81,9 @@ func isQuotaExempt(oldRecord, newRecord any) bool {
 type QuotaExempt interface{ Finishes() }
 
 // previousRecord returns the user, room or membership in state that writing record would replace, or nil.
-func previousRecord(state access.State, record any) any {
-	switch r := record.(type) {
-	case bus.User:
+func previousRecord(state access.State, stored any) any {
+	switch r := stored.(type) {
+	case record.User:
 		if u, _, ok := state.User(r.Key); ok {
 			return u
 		}
@@ -90,7 +91,7 @@ func previousRecord(state access.State, record any) any {
 		if room, _, ok := state.Room(r.ID); ok {
 			return room
 		}
-	case bus.Membership:
+	case record.Membership:
 		if m, _, ok := state.Membership(r.Room, r.User); ok {
 			return m
 		}

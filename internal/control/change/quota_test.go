@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -38,9 +39,11 @@ func TestBucketQuotaReservesSpaceForAdmins(t *testing.T) {
 // Only a record that takes access away, or that completes something, may use the
 // reserve. The same record a second time may not.
 func TestQuotaExemptRecords(t *testing.T) {
-	user := func(s, becomes bus.Status) bus.User { return bus.User{Status: s, Becomes: becomes} }
+	user := func(s, becomes bus.Status) record.User { return record.User{Status: s, Becomes: becomes} }
 	room := func(s bus.RoomStatus, purged bool) bus.Room { return bus.Room{Status: s, Purged: purged} }
-	member := func(s bus.MembershipStatus, r bus.RoomRole) bus.Membership { return bus.Membership{Status: s, Role: r} }
+	member := func(s bus.MembershipStatus, r bus.RoomRole) record.Membership {
+		return record.Membership{Status: s, Role: r}
+	}
 	for _, c := range []struct {
 		what    string
 		was, is any

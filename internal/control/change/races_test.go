@@ -16,6 +16,7 @@ import (
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
 	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 )
@@ -104,12 +105,12 @@ func newTestStore(t *testing.T) (s *Store, r *fakeStream, alice bus.UserKey) {
 }
 
 // removedMembership returns the record of a former member of the room ops.
-func removedMembership(s *Store, k bus.UserKey) bus.Membership {
+func removedMembership(s *Store, k bus.UserKey) record.Membership {
 	return transitionsBy(s.caller, s.State()).Retire(newMembership(s, "ops", k, bus.Owner))
 }
 
-func newMembership(s *Store, id bus.RoomID, k bus.UserKey, role bus.RoomRole) bus.Membership {
-	return transitionsBy(s.caller, s.State()).Add(bus.Membership{Room: id, User: k}, role, nil)
+func newMembership(s *Store, id bus.RoomID, k bus.UserKey, role bus.RoomRole) record.Membership {
+	return transitionsBy(s.caller, s.State()).Add(record.Membership{Room: id, User: k}, role, nil)
 }
 
 // A member who is removed while being granted a temporary role ends up with only the temporary role.

@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // AccessLossImpact tells an admin what else is affected after a user has lost access, to one room (onlyRoom) or to
@@ -16,7 +17,7 @@ import (
 //   - Invitations: the offers to join a room that this user made, and that have lapsed.
 //   - Rooms: those that are left without an owner.
 //   - GrantTo: the automatic approval settings that this user made, and that are now void.
-func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, onlyRoom bus.RoomID) *bus.AccessLossImpact {
+func (s *Store) AccessLossImpact(ctx context.Context, oldUser record.User, onlyRoom bus.RoomID) *bus.AccessLossImpact {
 	state := s.core.State()
 	user, _, ok := state.User(oldUser.Key)
 	if !ok || !user.Kind().MayJoinRooms() {
@@ -44,7 +45,7 @@ func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, onlyRoom
 }
 
 // openInvitesBy returns the open, unexpired invites that user has created. A failure to list some is only logged.
-func (s *Store) openInvitesBy(ctx context.Context, state access.State, user bus.User) []bus.InviteInfo {
+func (s *Store) openInvitesBy(ctx context.Context, state access.State, user record.User) []bus.InviteInfo {
 	singleUse, err := s.core.listInvites(ctx)
 	if err != nil {
 		s.core.log.Warn("whether a user has left invites is not known", "user", user.Handle, "err", err)
@@ -56,7 +57,7 @@ func (s *Store) openInvitesBy(ctx context.Context, state access.State, user bus.
 
 // lostMemberships returns the memberships of active rooms that a user has lost by the change from oldUser to user. If
 // onlyRoom isn't empty, the change concerned only that room, and counts only if it removed the user as an owner.
-func lostMemberships(state access.State, oldUser, user bus.User, onlyRoom bus.RoomID) (lost []bus.Membership) {
+func lostMemberships(state access.State, oldUser, user record.User, onlyRoom bus.RoomID) (lost []record.Membership) {
 	if user.RotatedTo != nil { // a new key takes over the rooms
 		return nil
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 func (f *fleet) renew(r bus.InviteRenewal) {
@@ -50,9 +51,9 @@ func TestRenewedInviteRebuildsItsHosts(t *testing.T) {
 
 // A join that has begun with the old token cannot be finished with it after the renewal.
 func TestRenewalStopsJoinsWithTheOldToken(t *testing.T) {
-	f, thief := newFleet(t, 5), bus.RandomPublicKey()
+	f, thief := newFleet(t, 5), record.RandomPublicKey()
 	host, oldToken := f.addHost("web-1"), f.invite.Token
-	planned := f.planJoin(bus.RandomPublicKey(), "web-2")
+	planned := f.planJoin(record.RandomPublicKey(), "web-2")
 	f.cluster.FailIn = 2
 	wantRefusal(t, errorOf(f.join(thief, "web-1")), bus.Unavailable, "")
 	f.renew(bus.InviteRenewal{})

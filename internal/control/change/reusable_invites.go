@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // This file creates, transfers and withdraws reusable invites. enroll.go redeems them.
@@ -288,7 +289,7 @@ func (s *Store) RevokeInviteUsers(ctx context.Context, id string) (res Result, r
 
 // mustRevokeWithInvite reports whether withdrawing an invite with its users revokes u, one of them. An admin is spared:
 // another admin has vouched for them, and they may be the last one.
-func mustRevokeWithInvite(u bus.User) bool { return u.Status != bus.Revoked && u.Role != bus.Admin }
+func mustRevokeWithInvite(u record.User) bool { return u.Status != bus.Revoked && u.Role != bus.Admin }
 
 // revokeEnrolledUsers revokes every user who joined with the withdrawn invite id, except admins. It returns the keys
 // that it revoked.
@@ -333,7 +334,7 @@ func (b *batch) revokeEnrolledUsers(ctx context.Context, id string) (revoked []b
 
 // revokeEnrolledUser revokes a user of a withdrawn invite, unless their latest record no longer calls for that.
 func (b *batch) revokeEnrolledUser(ctx context.Context, key bus.UserKey) (didRevoke bool, err error) {
-	err = b.commitUser(ctx, revocationWriteQueue, func(state access.State) (*bus.User, error) {
+	err = b.commitUser(ctx, revocationWriteQueue, func(state access.State) (*record.User, error) {
 		didRevoke = false // this callback runs again after a lost compare-and-set
 		if u, _, known := state.User(key); known && mustRevokeWithInvite(u) {
 			didRevoke = markRevoked(state, &u)

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // ReviveLoginToken re-enables a login token of user k that a restore from backup has disabled. It does nothing to a
@@ -16,7 +17,7 @@ func ReviveLoginToken(ctx context.Context, s *Store, k bus.UserKey, id string) e
 		state, cond := a.beginUserWrite(ctx)
 		user, _, _ := state.User(k)
 		tokens := slices.Clone(user.LoginTokens())
-		i := slices.IndexFunc(tokens, func(t bus.LoginToken) bool { return t.ID == id })
+		i := slices.IndexFunc(tokens, func(t record.LoginToken) bool { return t.ID == id })
 		if i < 0 {
 			return Result{}, TokenNotFoundError(id)
 		}

@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 const (
@@ -37,7 +38,7 @@ func (s *Store) RevokePerson(ctx context.Context, user string) (Result, error) {
 			return Result{}, err
 		}
 
-		res, err := s.updateUser(ctx, lineage.Last, "revoked", func(state access.State, u *bus.User) (bool, error) {
+		res, err := s.updateUser(ctx, lineage.Last, "revoked", func(state access.State, u *record.User) (bool, error) {
 			// Start again if the user has rotated to another key since the lookup above.
 			lineage, err := state.Lineage(user)
 			if err != nil || lineage.Last != u.Key {
@@ -85,7 +86,7 @@ func (s *Store) revokeRelatedKeys(ctx context.Context, lineage access.Lineage, r
 }
 
 // markRevoked sets u's status to revoked. It returns false if u was already revoked.
-func markRevoked(state access.State, u *bus.User) bool {
+func markRevoked(state access.State, u *record.User) bool {
 	if u.Status == bus.Revoked {
 		return false
 	}
@@ -100,7 +101,7 @@ func markRevoked(state access.State, u *bus.User) bool {
 
 // checkSelfRotationLimit returns an error if user u has already replaced their own key maxSelfRotations times in a row
 // within selfRotationWindow.
-func checkSelfRotationLimit(state access.State, u bus.User) error {
+func checkSelfRotationLimit(state access.State, u record.User) error {
 	rotations := 0
 	windowStart := state.Now.Add(-selfRotationWindow)
 	handle := u.Handle

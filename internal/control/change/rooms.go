@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 )
@@ -42,7 +43,7 @@ func (s *Store) CreateRoom(ctx context.Context, id bus.RoomID, owner bus.UserKey
 		if err := a.checkRoomOwner(state, owner); err != nil {
 			return Result{}, err
 		}
-		res, err := a.putMembership(ctx, transitionsBy(a.caller, state).Add(bus.Membership{Room: id, User: owner}, bus.Owner, nil /* no expiry */),
+		res, err := a.putMembership(ctx, transitionsBy(a.caller, state).Add(record.Membership{Room: id, User: owner}, bus.Owner, nil /* no expiry */),
 			cond)
 		res.What = fmt.Sprintf("created room %s, owned by %s", id, state.NameOf(owner))
 		return res, err
@@ -349,7 +350,7 @@ func requireUserCanJoinRooms(state access.State, k bus.UserKey) error {
 	return nil
 }
 
-// checkRoomLimit returns an error if user k can't join another room. A user may be in at most bus.MaxRoomsPerUser
+// checkRoomLimit returns an error if user k can't join another room. A user may be in at most record.MaxRoomsPerUser
 // rooms, because the permissions for more would not fit into one connection. A user with a default application account
 // may be in none.
 func checkRoomLimit(state access.State, k bus.UserKey) error {
@@ -362,7 +363,7 @@ func checkRoomLimit(state access.State, k bus.UserKey) error {
 		return bus.E(bus.Conflict, "%s has a default account, and so cannot be a member of rooms", userAccess.User.Handle).
 			WithHint("an admin runs: unibusctl user set %s --no-default-account", userAccess.User.Handle)
 	}
-	if userAccess != nil && len(userAccess.Rooms) >= bus.MaxRoomsPerUser {
+	if userAccess != nil && len(userAccess.Rooms) >= record.MaxRoomsPerUser {
 		return bus.E(bus.Conflict, "%s is in %d rooms, the most a user may be in", userAccess.User.Handle, len(userAccess.Rooms))
 	}
 	return nil

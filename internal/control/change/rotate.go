@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // RotateUser gives a user's name, role and rooms to newKey, and revokes oldKey. The old key may be revoked already, for
@@ -130,7 +131,7 @@ func (a *Attempt) registerNewKey(ctx context.Context, oldKey, newKey bus.UserKey
 	} else {
 		// Another caller may keep a copy of the new key. So check them as if they were creating this user from nothing
 		// (the zero User), with all of its access.
-		err = mayChangeUser(state, a.caller, bus.User{}, newUser)
+		err = mayChangeUser(state, a.caller, record.User{}, newUser)
 	}
 	if err != nil {
 		return false, err
@@ -142,7 +143,7 @@ func (a *Attempt) registerNewKey(ctx context.Context, oldKey, newKey bus.UserKey
 
 // successorRecord returns the initial user record for newKey, which replaces oldUser's key in a rotation. It copies all
 // of oldUser, so that fields added in the future carry over unless they are cleared here.
-func successorRecord(oldUser bus.User, newKey bus.UserKey, createdBy string, now time.Time) bus.User {
+func successorRecord(oldUser record.User, newKey bus.UserKey, createdBy string, now time.Time) record.User {
 	// Start with a copy of oldUser in which the workload logins that have stopped working are marked as ended, so that
 	// the new key doesn't revive them. The function compares a record before and after a change, and here both are the
 	// same.
@@ -180,7 +181,7 @@ func successorRecord(oldUser bus.User, newKey bus.UserKey, createdBy string, now
 
 // movedMembership returns a copy of m for the user's new key. Like successorRecord, it copies the whole record. It
 // replaces the admission to an encrypted room, because an admission is valid for only one key.
-func movedMembership(m bus.Membership, newKey bus.UserKey, admission []byte) bus.Membership {
+func movedMembership(m record.Membership, newKey bus.UserKey, admission []byte) record.Membership {
 	m.User = newKey
 	m.Admission = admission
 	return m
@@ -275,7 +276,7 @@ func newKeyWins(state access.State, oldKey, newKey bus.UserKey, oldRev, newRev u
 	return oldUser.RotatedTo != nil && (newUser.Becomes == "" || newRev > oldRev)
 }
 
-func isPresentOrInvited(m bus.Membership) bool {
+func isPresentOrInvited(m record.Membership) bool {
 	return m.Status == bus.Present || m.Status == bus.Invited
 }
 

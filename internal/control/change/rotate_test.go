@@ -8,6 +8,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -61,7 +62,7 @@ func TestRotationKeepsFields(t *testing.T) {
 	for _, u := range before.Users() {
 		switch newUser, _, _ := after.User(next[u.Key]); {
 		case u.Hook != nil:
-			compare(bus.User{Hook: u.Hook}, newUser)
+			compare(record.User{Hook: u.Hook}, newUser)
 		case newUser.Key != u.Key:
 			compare(u.User, newUser)
 		}
@@ -82,9 +83,9 @@ func TestRotationKeepsFields(t *testing.T) {
 	compare(was, is)
 
 	// The samples have some fields only in records that do not move.
-	full := bus.Membership{RemovedAt: &now, RemovedBy: "direct", Answers: &now, Assigned: true, Admission: []byte("for the old key")}
+	full := record.Membership{RemovedAt: &now, RemovedBy: "direct", Answers: &now, Assigned: true, Admission: []byte("for the old key")}
 	compare(full, movedMembership(full, bus.UserKey{}, nil))
-	revoked := bus.User{RevokedAt: &now, RotatedTo: new(newKey(t)), Becomes: bus.Suspended}
+	revoked := record.User{RevokedAt: &now, RotatedTo: new(newKey(t)), Becomes: bus.Suspended}
 	compare(revoked, successorRecord(revoked, newKey(t), "rotator", now))
 	for _, f := range accesstest.Fields {
 		if f.Rotation == accesstest.Kept && !proven[f.Name] && f.Name != "SSO.CA" {
@@ -106,16 +107,16 @@ func TestRotationAfterRevokeOnASlowerClock(t *testing.T) {
 	}
 	must(m.Store.AddUser(t.Context(), ann, "ann", bus.Member))
 	must(m.Store.CreateRoom(t.Context(), "log", ann, bus.RoomOptions{Durable: true}))
-	made, err := m.Store.As(Caller{Name: ann.NKey(), Key: ann}).CreateHook(t.Context(), "log", bus.RandomPublicKey(),
+	made, err := m.Store.As(Caller{Name: ann.NKey(), Key: ann}).CreateHook(t.Context(), "log", record.RandomPublicKey(),
 		bus.NewHook{Name: "tickets", Reads: true})
-	if err != nil || access.LookupReadToken(m.State(), bus.HashHookSecret(made.Secret)) == nil {
+	if err != nil || access.LookupReadToken(m.State(), record.HashHookSecret(made.Secret)) == nil {
 		t.Fatalf("the token does not read: %v", err)
 	}
 	m.SetTime(now.Add(time.Minute))
 	must(m.Store.RevokeUser(t.Context(), ann))
 	m.SetTime(now.Add(time.Minute - time.Second))
 	must(m.Store.RotateUser(t.Context(), ann, newKey(t)))
-	if access.LookupReadToken(m.State(), bus.HashHookSecret(made.Secret)) != nil {
+	if access.LookupReadToken(m.State(), record.HashHookSecret(made.Secret)) != nil {
 		t.Error("the token reads again")
 	}
 }

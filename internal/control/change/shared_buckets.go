@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -19,7 +20,7 @@ const (
 	// maxRecordFill is the fraction of the users bucket that new users, rooms and memberships may fill. The rest is
 	// reserved for revocations, and for the lease renewal records without which nobody can log in.
 	maxRecordFill = 0.95
-	// maxForwardBytes is the maximum size of a forwarder's record. At this size, bus.MaxForwards records with all their
+	// maxForwardBytes is the maximum size of a forwarder's record. At this size, record.MaxForwards records with all their
 	// revisions take less than half of the bucket, so they need no other limit.
 	maxForwardBytes = 800
 )
@@ -30,16 +31,16 @@ const (
 //
 // Updates of existing records are always allowed. The caller passes isUpdate for users, rooms and memberships. For
 // invites the argument is ignored, and the answer is derived from the record.
-func mayUseSharedBucket(record any, isUpdate bool, bucket string, usedFraction float64) error {
+func mayUseSharedBucket(stored any, isUpdate bool, bucket string, usedFraction float64) error {
 	var limit float64
 	var kind, restIsFor string // for the error message: what was rejected, and what the free space is kept for
-	switch r := record.(type) {
+	switch r := stored.(type) {
 	case invite:
 		isUpdate = r.Status != bus.InviteOpen // an invite is created open, so any other status is an update
 		limit = maxInviteFill
 		kind = "invites"
 		restIsFor = "cursors; invites leave it after 31 days" // readers' cursors share this bucket; old invites free their space
-	case bus.User, bus.Room, bus.Membership:
+	case record.User, bus.Room, record.Membership:
 		limit = maxRecordFill
 		kind = "users, rooms and members"
 		restIsFor = "logins and revokes"

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -24,11 +25,11 @@ func TestOneKindCannotFillASharedBucket(t *testing.T) {
 		{"an invite that is redeemed", invite{Status: bus.InviteUsed}, false, 0.99, ""},
 		{"a forwarder", bus.Forward{}, false, 0.99, ""},
 		{"the usage", Usage{}, false, 0.99, ""},
-		{"a new user, with space", bus.User{}, false, 0.94, ""},
-		{"a new user", bus.User{}, false, 0.95, bus.Forbidden},
+		{"a new user, with space", record.User{}, false, 0.94, ""},
+		{"a new user", record.User{}, false, 0.95, bus.Forbidden},
 		{"a new room", bus.Room{}, false, 0.95, bus.Forbidden},
-		{"a new member", bus.Membership{}, false, 0.95, bus.Forbidden},
-		{"a change of a user", bus.User{}, true, 0.99, ""},
+		{"a new member", record.Membership{}, false, 0.95, bus.Forbidden},
+		{"a change of a user", record.User{}, true, 0.99, ""},
 	} {
 		if err := mayUseSharedBucket(c.record, c.exists, stream.Invites, c.filled); bus.CodeOf(err) != c.want {
 			t.Errorf("%s: %v, want %q", c.what, err, c.want)

@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // This file writes the changes that single sign-on (OIDC) causes. Package access makes the decisions.
@@ -112,7 +113,7 @@ type storedSignIn struct {
 // storeSignIn updates the record of the existing user key from token. It decides the sign-in once more, on the state on
 // which the write is based.
 func (w ssoWriter) storeSignIn(ctx context.Context, token access.Token, key bus.UserKey) (stored storedSignIn, err error) {
-	stored.result, err = w.store.updateUser(ctx, key, "signed_in", func(state access.State, user *bus.User) (bool, error) {
+	stored.result, err = w.store.updateUser(ctx, key, "signed_in", func(state access.State, user *record.User) (bool, error) {
 		decision, err := access.Admit(state, token, key, false /* replace */)
 		if err != nil {
 			return false, err
@@ -173,7 +174,7 @@ func (w ssoWriter) registerUser(ctx context.Context, token access.Token, key bus
 		return Result{}, handleErr
 	}
 
-	res, err := w.store.register(ctx, func(a *Attempt) (bus.User, error) {
+	res, err := w.store.register(ctx, func(a *Attempt) (record.User, error) {
 		admission, err := access.Admit(a.State(), token, key, false /* replace */)
 		user := a.newUser(key, handle, bus.Member)
 		user.Account = admission.User.Account // the user's identity at the single sign-on provider
@@ -206,7 +207,7 @@ func (w ssoWriter) reconcileRooms(ctx context.Context, k bus.UserKey, pending *b
 }
 
 // userWithIdentity returns user k's record, with its single sign-on identity replaced by pending unless that is nil.
-func userWithIdentity(state access.State, k bus.UserKey, pending *bus.Account) bus.User {
+func userWithIdentity(state access.State, k bus.UserKey, pending *bus.Account) record.User {
 	u, _, _ := state.User(k)
 	if pending != nil {
 		u.Account = pending
@@ -242,7 +243,7 @@ func (w ssoWriter) reconcileRoom(ctx context.Context, k bus.UserKey, pending *bu
 		// Work the change out again on each attempt, so that nothing is written that a newer token or provider has
 		// withdrawn.
 		changes := access.GroupMembershipChanges(state, user, reduce)
-		i := slices.IndexFunc(changes, func(m bus.Membership) bool { return m.Room == id })
+		i := slices.IndexFunc(changes, func(m record.Membership) bool { return m.Room == id })
 		if i < 0 {
 			return Result{}, nil
 		}
@@ -407,7 +408,7 @@ func wrapPartialSSOError(err error) error {
 // reconcileUsers applies the single sign-on settings to every user with an SSO identity, several users at a time. It
 // continues after an error, and returns the first one.
 func (w ssoWriter) reconcileUsers(ctx context.Context) error {
-	users := make(chan bus.User)
+	users := make(chan record.User)
 	var mu sync.Mutex
 	var firstErr error
 	var wg sync.WaitGroup
@@ -434,17 +435,17 @@ func (w ssoWriter) reconcileUsers(ctx context.Context) error {
 }
 
 // followsSSOSettings reports whether u has an SSO identity, and isn't a key that has been replaced.
-func followsSSOSettings(u bus.User) bool { return u.Kind().UsesSSO() && u.RotatedTo == nil }
+func followsSSOSettings(u record.User) bool { return u.Kind().UsesSSO() && u.RotatedTo == nil }
 
 // reconcileUser applies the current single sign-on settings to one user. It removes the rooms that their groups no
 // longer grant, updates their expiry and application account grants, and then adds new rooms.
-func (w ssoWriter) reconcileUser(ctx context.Context, u bus.User) error {
+func (w ssoWriter) reconcileUser(ctx context.Context, u record.User) error {
 	// A revoked user loses rooms and grants too, because an admin can give them a new key.
 	if err := w.removeUngrantedRooms(ctx, u.Key); err != nil {
 		return err
 	}
 
-	applySettings := func(state access.State, u bus.User) (_ bus.User, changed bool) {
+	applySettings := func(state access.State, u record.User) (_ record.User, changed bool) {
 		if !u.Kind().UsesSSO() { // an admin has just unlinked the user from single sign-on
 			return u, false
 		}
@@ -454,7 +455,7 @@ func (w ssoWriter) reconcileUser(ctx context.Context, u bus.User) error {
 
 	// Write the user's record only if it changes.
 	if _, changed := applySettings(w.store.core.State(), u); changed {
-		_, err := w.store.updateUser(ctx, u.Key, "settled", func(state access.State, u *bus.User) (changed bool, _ error) { // "settled" only labels the result
+		_, err := w.store.updateUser(ctx, u.Key, "settled", func(state access.State, u *record.User) (changed bool, _ error) { // "settled" only labels the result
 			*u, changed = applySettings(state, *u)
 			return changed, nil
 		})

@@ -16,6 +16,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 )
@@ -168,7 +169,7 @@ type Result struct {
 
 	// OldUser and NewUser are a user's record before and after a change of that user. Both are zero for a new user, for a
 	// rotation, and for a change of anything else.
-	OldUser, NewUser bus.User
+	OldUser, NewUser record.User
 
 	started time.Time
 	subject access.Change // whom and which room the record concerns

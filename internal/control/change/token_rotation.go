@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // RotateLoginToken gives user k's login token a successor, whose secret is request.Secret, and sets the time at which
@@ -20,7 +21,7 @@ func (s *Store) RotateLoginToken(ctx context.Context, k bus.UserKey, id string, 
 		return Result{}, bus.E(bus.Invalid, "the successor of token %s has no secret", id)
 	}
 
-	return s.updateLogins(ctx, k, func(state access.State, user bus.User) (loginChange, error) {
+	return s.updateLogins(ctx, k, func(state access.State, user record.User) (loginChange, error) {
 		rotated, err := rotateLoginToken(state, s.caller.Name, user, id, request)
 		if err != nil {
 			return loginChange{}, err
@@ -36,7 +37,7 @@ func (s *Store) RotateLoginToken(ctx context.Context, k bus.UserKey, id string, 
 
 // rotateLoginToken returns user with a successor of their token id, and with that token's expiry brought forward.
 // creator is who will see the successor's secret.
-func rotateLoginToken(state access.State, creator string, user bus.User, id string, request bus.TokenRotation) (bus.User, error) {
+func rotateLoginToken(state access.State, creator string, user record.User, id string, request bus.TokenRotation) (record.User, error) {
 	old, exists := user.LoginToken(id)
 	if !exists {
 		return user, TokenNotFoundError(id)
@@ -48,7 +49,7 @@ func rotateLoginToken(state access.State, creator string, user bus.User, id stri
 	}
 	shortened := withTokenEndingBy(user, id, timestampOf(state).Add(overlap))
 
-	successor := bus.LoginTokenFor(request.Secret)
+	successor := record.LoginTokenFor(request.Secret)
 	if stored, exists := user.LoginToken(successor.ID); exists && stored.Matches(request.Secret) && user.TokenEnd(stored, state.Now) == "" {
 		if request.Overlap == nil { // a repeated request keeps the first one's overlap, unless it names its own
 			return user, nil
@@ -68,7 +69,7 @@ func rotateLoginToken(state access.State, creator string, user bus.User, id stri
 }
 
 // checkRotatable returns an error unless user's token old may get a successor with the ID successorID.
-func checkRotatable(state access.State, user bus.User, old bus.LoginToken, successorID string) error {
+func checkRotatable(state access.State, user record.User, old record.LoginToken, successorID string) error {
 	// Replacing the first successor here could lock out an application that already has it.
 	if existing := user.WorkingSuccessor(old, state.Now); existing != "" {
 		return bus.E(bus.Conflict, "token %s of %s has already been rotated, and its successor is %s", old.ID, user.Handle, existing).
@@ -86,7 +87,7 @@ func checkRotatable(state access.State, user bus.User, old bus.LoginToken, succe
 }
 
 // lifetimeOf returns the time from t's creation to its expiry, or 0 if it has no expiry.
-func lifetimeOf(t bus.LoginToken) time.Duration {
+func lifetimeOf(t record.LoginToken) time.Duration {
 	if t.ExpiresAt == nil {
 		return 0
 	}
@@ -94,7 +95,7 @@ func lifetimeOf(t bus.LoginToken) time.Duration {
 }
 
 // withTokenEndingBy returns user with their token id expiring at end, unless it expires earlier.
-func withTokenEndingBy(user bus.User, id string, end time.Time) bus.User {
+func withTokenEndingBy(user record.User, id string, end time.Time) record.User {
 	tokens := slices.Clone(user.LoginTokens())
 	for i, t := range tokens {
 		if t.ID == id && (t.ExpiresAt == nil || t.ExpiresAt.After(end)) {

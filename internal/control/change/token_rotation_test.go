@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -21,13 +22,13 @@ type secretsWorld struct {
 func newSecretsWorld(t *testing.T) secretsWorld {
 	t.Helper()
 	w := secretsWorld{Memory: NewMemory(time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)), t: t}
-	w.add("root", "direct", func(u *bus.User) { u.Role = bus.Admin })
-	w.ann = w.add("ann", "direct", func(u *bus.User) { u.Role = bus.Admin })
-	w.billing = w.add("billing", w.ann.NKey(), func(u *bus.User) { u.Machine = true })
+	w.add("root", "direct", func(u *record.User) { u.Role = bus.Admin })
+	w.ann = w.add("ann", "direct", func(u *record.User) { u.Role = bus.Admin })
+	w.billing = w.add("billing", w.ann.NKey(), func(u *record.User) { u.Machine = true })
 	return w
 }
 
-func (w secretsWorld) add(name bus.Handle, by string, edit func(*bus.User)) bus.UserKey {
+func (w secretsWorld) add(name bus.Handle, by string, edit func(*record.User)) bus.UserKey {
 	u := accesstest.User(newKey(w.t), name)
 	u.CreatedBy = by
 	edit(&u)
@@ -50,13 +51,13 @@ func (w secretsWorld) wait(d time.Duration) { w.SetTime(w.State().Now.Add(d)) }
 
 func (w secretsWorld) createToken(s *Store, request bus.NewLoginToken) string {
 	w.t.Helper()
-	_, token := bus.GenerateLoginToken()
+	_, token := record.GenerateLoginToken()
 	_, res, err := s.AddLoginToken(w.t.Context(), w.billing, token, request)
 	w.must(res, err)
 	return token.ID
 }
 
-func (w secretsWorld) token(id string) (bus.LoginToken, bus.TokenEnd) {
+func (w secretsWorld) token(id string) (record.LoginToken, bus.TokenEnd) {
 	u, _ := w.State().TokenHolder(id)
 	token, _ := u.LoginToken(id)
 	return token, u.TokenEnd(token, w.State().Now)
@@ -68,7 +69,7 @@ func (w secretsWorld) rotate(id string, request bus.TokenRotation) (string, erro
 		request.Secret = bus.NewSuccessorToken(id)
 	}
 	_, err := ToChange(w.Store.RotateLoginToken(w.t.Context(), w.billing, id, request))
-	return bus.LoginTokenFor(request.Secret).ID, err
+	return record.LoginTokenFor(request.Secret).ID, err
 }
 
 func (w secretsWorld) mustRotate(id string, request bus.TokenRotation) string {
@@ -169,10 +170,10 @@ func TestRepeatedRotationShortensOverlap(t *testing.T) {
 func TestRejectedRotationChangesNothing(t *testing.T) {
 	w := newSecretsWorld(t)
 	var ids []string
-	for range bus.MaxLoginTokens {
+	for range record.MaxLoginTokens {
 		ids = append(ids, w.createToken(w.Store, bus.NewLoginToken{Permanent: true}))
 	}
-	unrelated, _ := bus.GenerateLoginToken()
+	unrelated, _ := record.GenerateLoginToken()
 	for name, request := range map[string]bus.TokenRotation{
 		"too many tokens": {}, "an unrelated secret": {Secret: unrelated}, "a negative overlap": {Overlap: new(-time.Second)},
 	} {

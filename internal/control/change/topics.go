@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/transition"
 )
 
@@ -20,7 +21,7 @@ import (
 //  2. An owner can't have limits.
 //  3. Users can't limit themselves, unless they are admins.
 //  4. The limits must be valid for the room and the role, and the cluster must support them.
-func checkGrantedTopics(state access.State, grant grantCommand, old, next bus.Membership) error {
+func checkGrantedTopics(state access.State, grant grantCommand, old, next record.Membership) error {
 	name := state.NameOf(grant.user)
 	changesTopics := grant.specifiesTopics() && !grant.Topics.Equal(old.Topics)
 	hasPermanentOrGroupRole := old.Status == bus.Present && (old.PermanentRole() != "" || transition.IsByGroup(old))
@@ -53,7 +54,7 @@ func checkGrantedTopics(state access.State, grant grantCommand, old, next bus.Me
 // limitedOwnerError returns the error for making a user an owner although their current or last membership, m, is
 // limited to some topics. until is the requested expiry, for the suggested command. keepsOldRole means that the user
 // would return to their current role at that time.
-func limitedOwnerError(name string, m bus.Membership, until *time.Time, keepsOldRole bool) error {
+func limitedOwnerError(name string, m record.Membership, until *time.Time, keepsOldRole bool) error {
 	verb := "was"
 	if m.Status == bus.Present || m.Status == bus.Invited {
 		verb = "is"
@@ -120,7 +121,7 @@ func narrowerTopics(old, offered *bus.TopicPermissions, handle bus.Handle) *bus.
 }
 
 // formatTopics returns the end of Result.What for a limited membership, and "" for any other.
-func formatTopics(m bus.Membership) string {
+func formatTopics(m record.Membership) string {
 	if m.Topics == nil {
 		return ""
 	}
@@ -128,7 +129,7 @@ func formatTopics(m bus.Membership) string {
 }
 
 // countPatterns returns the number of topic patterns that m adds to its user's credential.
-func countPatterns(m bus.Membership) int {
+func countPatterns(m record.Membership) int {
 	if m.Topics == nil || m.Status != bus.Present {
 		return 0
 	}
@@ -137,7 +138,7 @@ func countPatterns(m bus.Membership) int {
 
 // checkPatternLimit returns an error if writing membership m would give its user more than bus.MaxTopicPatternsPerUser
 // topic patterns across all active rooms. A write that doesn't increase the number is always allowed.
-func checkPatternLimit(state access.State, m bus.Membership) error {
+func checkPatternLimit(state access.State, m record.Membership) error {
 	stored, _, _ := state.Membership(m.Room, m.User)
 	total := countPatterns(m)
 	if total <= countPatterns(stored) {
@@ -163,7 +164,7 @@ func checkPatternLimit(state access.State, m bus.Membership) error {
 // A room's topic patterns may contain a placeholder for the username, so a rename would change the permitted topics.
 // Unlike a change of the membership, it wouldn't stop the user's consumers from delivering the old ones. The new name
 // must not give u anything in an application account either.
-func checkRename(state access.State, u, renamed bus.User) error {
+func checkRename(state access.State, u, renamed record.User) error {
 	usesHandle := func(pattern string) bool { return strings.Contains(pattern, bus.HandlePlaceholder) }
 	for _, m := range state.MembershipsOf(u.Key) {
 		room, _, _ := state.Room(m.Room)

@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // Bootstrap creates the first admin. It succeeds once in the life of a cluster, because its write requires that no user
@@ -40,9 +41,9 @@ func alreadyBootstrappedError() *bus.Error {
 	return bus.E(bus.Conflict, "already bootstrapped: this cluster has, or had, users").WithHint("unibusctl user list")
 }
 
-func (a *Attempt) newUser(key bus.UserKey, handle bus.Handle, role bus.Role) bus.User {
-	return bus.User{
-		V: bus.UserVersion, Key: key, Handle: handle, Role: role, Status: bus.Active,
+func (a *Attempt) newUser(key bus.UserKey, handle bus.Handle, role bus.Role) record.User {
+	return record.User{
+		V: record.UserVersion, Key: key, Handle: handle, Role: role, Status: bus.Active,
 		CreatedAt: a.timestamp(), CreatedBy: a.caller.Name,
 	}
 }
@@ -52,16 +53,16 @@ func (a *Attempt) newUser(key bus.UserKey, handle bus.Handle, role bus.Role) bus
 // bus.Conflict error and changes nothing. A non-admin user's access expires no later than that of the admin who adds
 // them.
 func (s *Store) AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle, role bus.Role) (Result, error) {
-	return s.addUser(ctx, key, handle, false /* invited */, role, func(_ access.State, u bus.User) bus.User { return u })
+	return s.addUser(ctx, key, handle, false /* invited */, role, func(_ access.State, u record.User) record.User { return u })
 }
 
 // addUser implements AddUser: it registers key under the username handle. prepare can add an expiry and grants to the
 // new record, and may be called more than once. invited is true if the user has an invite for this username.
 func (s *Store) addUser(
-	ctx context.Context, key bus.UserKey, handle bus.Handle, invited bool, role bus.Role, prepare func(access.State, bus.User) bus.User,
+	ctx context.Context, key bus.UserKey, handle bus.Handle, invited bool, role bus.Role, prepare func(access.State, record.User) record.User,
 ) (Result, error) {
 	expiryNote := ""
-	res, err := s.register(ctx, func(a *Attempt) (bus.User, error) {
+	res, err := s.register(ctx, func(a *Attempt) (record.User, error) {
 		u := prepare(a.State(), a.newUser(key, handle, role))
 		requested := u.ExpiresAt
 
@@ -97,7 +98,7 @@ func newUserExpiry(state access.State, caller Caller, newUserRole bus.Role, requ
 // register reserves the username handle and writes the first user record of key. It calls buildRecord in each attempt,
 // once the state is current. invited says that the user has an invite for that username.
 func (s *Store) register(
-	ctx context.Context, buildRecord func(*Attempt) (bus.User, error), key bus.UserKey, handle bus.Handle, invited bool,
+	ctx context.Context, buildRecord func(*Attempt) (record.User, error), key bus.UserKey, handle bus.Handle, invited bool,
 ) (Result, error) {
 	return s.withHandleReservation(ctx, key, func(a *Attempt, reserved *reservedHandle) (Result, error) {
 		if err := requireUnregistered(a.State(), key); err != nil {
@@ -127,7 +128,7 @@ func (s *Store) register(
 		if err != nil {
 			return Result{}, err
 		}
-		if err := mayChangeUser(state, a.caller, bus.User{}, user); err != nil {
+		if err := mayChangeUser(state, a.caller, record.User{}, user); err != nil {
 			return Result{}, err
 		}
 
@@ -171,12 +172,12 @@ func requireUnregistered(state access.State, key bus.UserKey) error {
 // RevokeUser revokes one key permanently. It does not revoke keys that have replaced this one: see RevokePerson. The
 // record stays.
 func (s *Store) RevokeUser(ctx context.Context, key bus.UserKey) (Result, error) {
-	return s.updateUser(ctx, key, "revoked", func(state access.State, u *bus.User) (bool, error) { return markRevoked(state, u), nil })
+	return s.updateUser(ctx, key, "revoked", func(state access.State, u *record.User) (bool, error) { return markRevoked(state, u), nil })
 }
 
 // SuspendUser blocks a user's access until ResumeUser is called.
 func (s *Store) SuspendUser(ctx context.Context, key bus.UserKey) (Result, error) {
-	return s.updateUser(ctx, key, "suspended", func(state access.State, u *bus.User) (bool, error) {
+	return s.updateUser(ctx, key, "suspended", func(state access.State, u *record.User) (bool, error) {
 		if err := checkUserMutable(*u); err != nil {
 			return false, err
 		}
@@ -193,7 +194,7 @@ func (s *Store) SuspendUser(ctx context.Context, key bus.UserKey) (Result, error
 
 // ResumeUser ends a suspension.
 func (s *Store) ResumeUser(ctx context.Context, key bus.UserKey) (Result, error) {
-	res, err := s.updateUser(ctx, key, "active", func(_ access.State, u *bus.User) (bool, error) {
+	res, err := s.updateUser(ctx, key, "active", func(_ access.State, u *record.User) (bool, error) {
 		if err := checkUserMutable(*u); err != nil {
 			return false, err
 		}
@@ -215,7 +216,7 @@ func timestampOf(state access.State) *time.Time {
 
 // checkUserMutable returns an error if u's record may not be changed: u is a webhook, is revoked or replaced, or is the new
 // key of an unfinished rotation.
-func checkUserMutable(u bus.User) error {
+func checkUserMutable(u record.User) error {
 	switch {
 	case !u.Kind().MayBeChanged():
 		return hookNotAllowedError(u)
@@ -290,12 +291,12 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, patch bus.UserPa
 
 // patchedUser returns the record that results from applying patch to oldUser, or an error if that user can't have these
 // settings. It doesn't check whether caller may grant what the new record gives.
-func patchedUser(state access.State, caller Caller, oldUser bus.User, patch bus.UserPatch) (bus.User, error) {
+func patchedUser(state access.State, caller Caller, oldUser record.User, patch bus.UserPatch) (record.User, error) {
 	if err := checkUserMutable(oldUser); err != nil {
-		return bus.User{}, err
+		return record.User{}, err
 	}
 	if err := checkRoleNotOverriddenByGroup(state, oldUser, patch); err != nil {
-		return bus.User{}, err
+		return record.User{}, err
 	}
 
 	// The grants from single sign-on groups depend on the username and on the link to the identity provider, which
@@ -310,21 +311,21 @@ func patchedUser(state access.State, caller Caller, oldUser bus.User, patch bus.
 	newUser = markEndedLogins(oldUser, newUser, state.Now)
 
 	if err := checkDisabledKey(oldUser, newUser); err != nil {
-		return bus.User{}, err
+		return record.User{}, err
 	}
 	if isRenamed {
 		if err := checkRename(state, oldUser, newUser); err != nil {
-			return bus.User{}, err
+			return record.User{}, err
 		}
 		if err := checkHandleAvailable(state, caller, &handleClaim{handle: newUser.Handle, key: oldUser.Key}); err != nil {
-			return bus.User{}, err
+			return record.User{}, err
 		}
 	}
 	return newUser, nil
 }
 
 // hasSameUserSettings reports whether a and b agree in the settings to which a bus.UserPatch can give a value.
-func hasSameUserSettings(a, b bus.User) bool {
+func hasSameUserSettings(a, b record.User) bool {
 	return a.Handle == b.Handle &&
 		a.Role == b.Role &&
 		sameTime(a.ExpiresAt, b.ExpiresAt) &&
@@ -336,7 +337,7 @@ func hasSameUserSettings(a, b bus.User) bool {
 
 // describeUserPatch returns the summary (Result.What) of a patch whose result is user, as in "updated user bob: member,
 // no expiry, a machine".
-func describeUserPatch(state access.State, user bus.User, patch bus.UserPatch) string {
+func describeUserPatch(state access.State, user record.User, patch bus.UserPatch) string {
 	role, _ := state.RoleOf(user)
 	what := fmt.Sprintf("updated user %s: %s", user.Handle, role)
 	if user.ExpiresAt == nil {
@@ -361,7 +362,7 @@ func describeUserPatch(state access.State, user bus.User, patch bus.UserPatch) s
 }
 
 // applyUserPatch returns a user's record with the changes of a patch.
-func applyUserPatch(user bus.User, patch bus.UserPatch, state access.State) bus.User {
+func applyUserPatch(user record.User, patch bus.UserPatch, state access.State) record.User {
 	// Unlink the user from single sign-on.
 	if patch.NoAccount && user.Account != nil { // Account is the single sign-on identity
 		if !patch.Expires { // go back from the SSO expiry to the one that an admin set, if any
@@ -431,7 +432,7 @@ func (s *Store) SetEncryptionKey(ctx context.Context, key bus.UserKey, newKey bu
 	}
 
 	// The callback reports whether it changed the record.
-	return s.updateUser(ctx, key, fmt.Sprintf("encryption_key_%d", newKey.N), func(_ access.State, u *bus.User) (bool, error) {
+	return s.updateUser(ctx, key, fmt.Sprintf("encryption_key_%d", newKey.N), func(_ access.State, u *record.User) (bool, error) {
 		if err := checkUserMutable(*u); err != nil {
 			return false, err
 		}
@@ -452,7 +453,7 @@ func (s *Store) SetEncryptionKey(ctx context.Context, key bus.UserKey, newKey bu
 //
 // outcome begins the summary in Result.What, as in "suspended bob", or "already_suspended bob" if nothing changed.
 func (s *Store) updateUser(
-	ctx context.Context, key bus.UserKey, outcome string, edit func(state access.State, u *bus.User) (bool, error),
+	ctx context.Context, key bus.UserKey, outcome string, edit func(state access.State, u *record.User) (bool, error),
 ) (Result, error) {
 	return s.withRetry(ctx, key.Hex(), func(a *Attempt) (Result, error) {
 		state, cond := a.beginUserWrite(ctx)
@@ -487,7 +488,7 @@ func (s *Store) updateUser(
 // disconnectIfDenied closes the user's stale connections if the user may no longer connect, or has lost a grant or
 // login token compared with oldUser. res and err are the results of the change, which it returns with the outcome
 // added.
-func (a *Attempt) disconnectIfDenied(ctx context.Context, res Result, err error, oldUser, newUser bus.User) (Result, error) {
+func (a *Attempt) disconnectIfDenied(ctx context.Context, res Result, err error, oldUser, newUser record.User) (Result, error) {
 	if mayConnect, _ := (&access.Access{User: newUser}).Admitted(a.now()); mayConnect && !hasLostLogin(oldUser, newUser, a.now()) {
 		return res, err
 	}
@@ -496,7 +497,7 @@ func (a *Attempt) disconnectIfDenied(ctx context.Context, res Result, err error,
 
 // checkUserChange returns an error if changing oldUser to newUser would remove the last permanent admin, or grant more than
 // the caller has. If the user becomes an active admin again, it also withdraws their earlier invites: see withdrawInvitesOf.
-func (a *Attempt) checkUserChange(ctx context.Context, state access.State, oldUser, newUser bus.User) error {
+func (a *Attempt) checkUserChange(ctx context.Context, state access.State, oldUser, newUser record.User) error {
 	if err := checkLastAdmin(state, oldUser, newUser); err != nil {
 		return err
 	}
@@ -514,7 +515,7 @@ func (a *Attempt) checkUserChange(ctx context.Context, state access.State, oldUs
 
 // mayChangeUser returns an error if changing oldUser to newUser would grant more access than caller has. oldUser is
 // zero for a new user or key.
-func mayChangeUser(state access.State, caller Caller, oldUser, newUser bus.User) error {
+func mayChangeUser(state access.State, caller Caller, oldUser, newUser record.User) error {
 	if delegation, gainsAccess := access.UserDelegation(oldUser, newUser, caller.Key); gainsAccess {
 		return access.MayDelegate(state, caller.Name, delegation)
 	}
@@ -523,7 +524,7 @@ func mayChangeUser(state access.State, caller Caller, oldUser, newUser bus.User)
 
 // checkLastAdmin rejects a change from oldUser to newUser that would leave the cluster with no active admin without an
 // expiry.
-func checkLastAdmin(state access.State, oldUser, newUser bus.User) error {
+func checkLastAdmin(state access.State, oldUser, newUser record.User) error {
 	if !isPermanentAdmin(state, oldUser) || isPermanentAdmin(state, newUser) {
 		return nil
 	}
@@ -544,7 +545,7 @@ func checkLastAdmin(state access.State, oldUser, newUser bus.User) error {
 
 // isPermanentAdmin reports whether u is an active admin without an expiry. During a key rotation, the new key is treated as
 // active as soon as the old key is revoked.
-func isPermanentAdmin(state access.State, u bus.User) bool {
+func isPermanentAdmin(state access.State, u record.User) bool {
 	if u.Role != bus.Admin || u.ExpiresAt != nil {
 		return false
 	}
@@ -560,7 +561,7 @@ func isPermanentAdmin(state access.State, u bus.User) bool {
 
 // describeAdminLoss says how newUser has stopped being a permanent admin. The phrase completes "cannot be ..." in an
 // error.
-func describeAdminLoss(newUser bus.User) string {
+func describeAdminLoss(newUser record.User) string {
 	switch {
 	case newUser.Status != bus.Active:
 		return string(newUser.Status)

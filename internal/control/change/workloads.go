@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/secrets"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // SetWorkloadLogin gives a machine user a workload login, which lets pods or jobs connect as that user with their
@@ -27,7 +28,7 @@ func (s *Store) SetWorkloadLogin(ctx context.Context, userKey bus.UserKey, name 
 	// one.
 	rule.Claims = rule.StoredClaims()
 
-	return s.updateLogins(ctx, userKey, func(state access.State, user bus.User) (loginChange, error) {
+	return s.updateLogins(ctx, userKey, func(state access.State, user record.User) (loginChange, error) {
 		old, exists := workloadNamed(user, name)
 		isActive := exists && user.WorkloadEnd(old, state.Now) == "" // WorkloadEnd says why a login has stopped working
 		description := fmt.Sprintf("workload login %s of %s", name, user.Handle)
@@ -51,7 +52,7 @@ func (s *Store) SetWorkloadLogin(ctx context.Context, userKey bus.UserKey, name 
 	})
 }
 
-func workloadNamed(u bus.User, name string) (bus.WorkloadLogin, bool) {
+func workloadNamed(u record.User, name string) (bus.WorkloadLogin, bool) {
 	i := slices.IndexFunc(u.WorkloadLogins(), func(w bus.WorkloadLogin) bool { return w.Name == name })
 	if i < 0 {
 		return bus.WorkloadLogin{}, false
@@ -62,7 +63,7 @@ func workloadNamed(u bus.User, name string) (bus.WorkloadLogin, bool) {
 // withWorkloadLogin returns user with a new workload login, which replaces any login with that name. A workload login
 // lets applications connect with tokens from a platform such as Kubernetes. It accepts a token that matches rule, has
 // the login's Audience, and was issued after its NotBefore time. creator is the admin who adds it.
-func withWorkloadLogin(state access.State, creator string, user bus.User, name string, rule bus.WorkloadRule) (bus.User, error) {
+func withWorkloadLogin(state access.State, creator string, user record.User, name string, rule bus.WorkloadRule) (record.User, error) {
 	if err := checkNewWorkloadLogin(state, creator, user, rule); err != nil {
 		return user, err
 	}
@@ -73,7 +74,7 @@ func withWorkloadLogin(state access.State, creator string, user bus.User, name s
 		ID: secrets.NewID(), Name: name, WorkloadRule: rule, Audience: issuer.Audience(user.Handle, name), CreatedAt: now, CreatedBy: creator,
 		// By default, accept only tokens from now on, allowing for the issuer's clock. An older token could belong to a
 		// revoked login that the record doesn't show, because the record comes from a backup or has dropped that login.
-		NotBefore: now.Add(-bus.IssuerClockTolerance),
+		NotBefore: now.Add(-record.IssuerClockTolerance),
 	}
 
 	// If a login with this name exists, keep its audience, because that is what the applications request, even if the
@@ -98,8 +99,8 @@ func withWorkloadLogin(state access.State, creator string, user bus.User, name s
 	// At the limit, make room by forgetting a login that ended long ago. That is safe once the default NotBefore would
 	// reject all its tokens anyway.
 	logins := slices.DeleteFunc(slices.Clone(user.WorkloadLogins()), func(old bus.WorkloadLogin) bool { return old.Name == name })
-	if len(logins) >= bus.MaxWorkloadLogins {
-		defaultNotBefore := now.Add(-bus.IssuerClockTolerance)
+	if len(logins) >= record.MaxWorkloadLogins {
+		defaultNotBefore := now.Add(-record.IssuerClockTolerance)
 		i := slices.IndexFunc(logins, func(old bus.WorkloadLogin) bool {
 			// rejectTokensUntil returns the later of the login's end and its second argument, so equality means that
 			// the end is no later.
@@ -120,15 +121,15 @@ func withWorkloadLogin(state access.State, creator string, user bus.User, name s
 // rejectTokensUntil returns the latest issue time that a token from before the end of a workload login can have,
 // allowing for an issuer whose clock is ahead. It returns atLeast if that is later, or if the login has not ended.
 func rejectTokensUntil(login bus.WorkloadLogin, atLeast time.Time) time.Time {
-	if login.EndedAt == nil || login.EndedAt.Add(bus.IssuerClockTolerance).Before(atLeast) {
+	if login.EndedAt == nil || login.EndedAt.Add(record.IssuerClockTolerance).Before(atLeast) {
 		return atLeast
 	}
-	return login.EndedAt.Add(bus.IssuerClockTolerance)
+	return login.EndedAt.Add(record.IssuerClockTolerance)
 }
 
 // checkNewWorkloadLogin returns an error if the admin creator can't give user a workload login with this rule. The user
 // must be a machine user with a grant for the rule's account, and the rule's token issuer must be registered.
-func checkNewWorkloadLogin(state access.State, creator string, user bus.User, rule bus.WorkloadRule) error {
+func checkNewWorkloadLogin(state access.State, creator string, user record.User, rule bus.WorkloadRule) error {
 	if err := checkUserMutable(user); err != nil {
 		return err
 	}
@@ -156,7 +157,7 @@ func checkNewWorkloadLogin(state access.State, creator string, user bus.User, ru
 
 // RevokeWorkloadLogin revokes a workload login of the machine user k, and closes the connections that it has admitted.
 func (s *Store) RevokeWorkloadLogin(ctx context.Context, k bus.UserKey, name string) (Result, error) {
-	return s.updateLogins(ctx, k, func(state access.State, u bus.User) (loginChange, error) {
+	return s.updateLogins(ctx, k, func(state access.State, u record.User) (loginChange, error) {
 		logins := slices.Clone(u.WorkloadLogins())
 		i := slices.IndexFunc(logins, func(w bus.WorkloadLogin) bool { return w.Name == name })
 		if i < 0 {
@@ -178,7 +179,7 @@ func (s *Store) RevokeWorkloadLogin(ctx context.Context, k bus.UserKey, name str
 //
 // A login counts as stopped if either record says so. It may have stopped under oldUser without being marked, because
 // an expiry writes nothing.
-func markEndedWorkloads(oldUser, newUser bus.User, now time.Time) bus.User {
+func markEndedWorkloads(oldUser, newUser record.User, now time.Time) record.User {
 	logins := slices.Clone(newUser.WorkloadLogins())
 	for i, login := range logins {
 		_, existed := oldUser.WorkloadLogin(login.ID)
@@ -194,7 +195,7 @@ func markEndedWorkloads(oldUser, newUser bus.User, now time.Time) bus.User {
 }
 
 // hasLostWorkloadLogin reports whether a workload login that works under the record oldUser doesn't work under newUser.
-func hasLostWorkloadLogin(oldUser, newUser bus.User, now time.Time) bool {
+func hasLostWorkloadLogin(oldUser, newUser record.User, now time.Time) bool {
 	return slices.ContainsFunc(oldUser.WorkloadLogins(), func(old bus.WorkloadLogin) bool {
 		w, exists := newUser.WorkloadLogin(old.ID)
 		return oldUser.WorkloadEnd(old, now) == "" && (!exists || newUser.WorkloadEnd(w, now) != "")

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"unibus.internal/bus"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file decides when which service writes a barrier. It makes no requests.
@@ -20,7 +20,7 @@ import (
 // could be forged, and would hide that the stream had been recreated.
 
 const (
-	// renewInterval is the interval at which a service requests a lease renewal. bus.UntilNextTick aligns the requests.
+	// renewInterval is the interval at which a service requests a lease renewal. tick.UntilNextTick aligns the requests.
 	renewInterval = time.Second
 	// renewRetryInterval is the time after which an unanswered request for a lease renewal is repeated.
 	renewRetryInterval = 500 * time.Millisecond
@@ -246,7 +246,7 @@ func (b *barrierTracker) untilRenewalRequest(now time.Time, renewEvery time.Dura
 	// All services renew at the same wall-clock ticks, say at each full second. A renewal is due at the first tick that
 	// is at least a quarter of an interval after the last renewal. So a renewal at 11.9 s, by a slow clock, is followed
 	// by one at 13 s and not at 12 s. renewAfter is the lease's age at that tick.
-	renewAfter := renewEvery/4 + bus.UntilNextTick(b.confirmedAt.Add(renewEvery/4), renewEvery)
+	renewAfter := renewEvery/4 + tick.UntilNextTick(b.confirmedAt.Add(renewEvery/4), renewEvery)
 	leaseAge := now.Sub(b.confirmedAt)
 	wait := renewAfter - leaseAge
 

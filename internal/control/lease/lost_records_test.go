@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -114,7 +115,7 @@ func TestSumCountsNewestRevisions(t *testing.T) {
 	k := newKey(t)
 	user := encode(t, goodUser(k, "bob"))
 	room := encode(t, bus.Room{V: bus.RoomVersion, ID: "ops", Status: bus.RoomActive, Creator: k, CreatedAt: c.t})
-	member := encode(t, bus.Membership{V: 1, Room: "ops", User: k, Role: bus.Owner, Status: bus.Present})
+	member := encode(t, record.Membership{V: 1, Room: "ops", User: k, Role: bus.Owner, Status: bus.Present})
 	newest, rev := map[string]uint64{}, uint64(0)
 	for _, values := range []map[string][]byte{
 		{k.Hex(): user, access.RoomKey("ops"): room, access.MemberKey("ops", k): member, "misfiled": user},

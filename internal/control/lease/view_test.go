@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -201,7 +202,7 @@ func TestAccessCacheIsInvalidated(t *testing.T) {
 	}
 	member := func(id bus.RoomID, end *time.Time) {
 		apply(access.MemberKey(id, alice),
-			bus.Membership{V: 1, Room: id, User: alice, Role: bus.Writer, Status: bus.Present, ExpiresAt: end})
+			record.Membership{V: 1, Room: id, User: alice, Role: bus.Writer, Status: bus.Present, ExpiresAt: end})
 	}
 	var last *access.Access
 	for _, step := range []struct {

@@ -5,13 +5,13 @@ package probes
 import (
 	"regexp"
 
-	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // handlePattern matches the usernames of test users. Only the ops seed can create such a username.
 var handlePattern = regexp.MustCompile(`^doctor-[0-9a-f]{8}-(in|out)$`)
 
 // IsProbe reports whether u is a test user whose expiry each run of unibusctl doctor extends.
-func IsProbe(u bus.User) bool {
+func IsProbe(u record.User) bool {
 	return u.ExpiresAt != nil && handlePattern.MatchString(string(u.Handle))
 }

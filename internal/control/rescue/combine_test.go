@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -96,21 +97,21 @@ func TestCombineRefusesAnotherCluster(t *testing.T) {
 func TestMergeReportsWiderAccess(t *testing.T) {
 	past, future := time.Unix(1_700_000_000, 0).UTC(), time.Unix(1_800_000_000, 0).UTC()
 	backup, standby := newRecordFixture(t), newRecordFixture(t)
-	admin := func(u *bus.User) { u.Role = bus.Admin }
+	admin := func(u *record.User) { u.Role = bus.Admin }
 	keys := map[bus.Handle]bus.UserKey{}
-	for handle, edit := range map[bus.Handle][2]func(*bus.User){
-		"suspended": {func(u *bus.User) { u.Status = bus.Suspended }, nil},
+	for handle, edit := range map[bus.Handle][2]func(*record.User){
+		"suspended": {func(u *record.User) { u.Status = bus.Suspended }, nil},
 		"demoted":   {nil, admin},
 		"promoted":  {admin, nil},
-		"expired":   {func(u *bus.User) { u.ExpiresAt = &past }, nil},
-		"expiring":  {func(u *bus.User) { u.ExpiresAt = &future }, nil},
-		"extended":  {nil, func(u *bus.User) { u.ExpiresAt = &future }},
+		"expired":   {func(u *record.User) { u.ExpiresAt = &past }, nil},
+		"expiring":  {func(u *record.User) { u.ExpiresAt = &future }, nil},
+		"extended":  {nil, func(u *record.User) { u.ExpiresAt = &future }},
 		"revoked":   {markRevoked, nil}, // the merge revokes this one itself
 		"removed":   {},
 		"pinned":    {},
 		"guest":     {},
 
-		"doctor-0123abcd-in": {func(u *bus.User) { u.ExpiresAt = &past }, func(u *bus.User) { u.ExpiresAt = &future }},
+		"doctor-0123abcd-in": {func(u *record.User) { u.ExpiresAt = &past }, func(u *record.User) { u.ExpiresAt = &future }},
 	} {
 		keys[handle] = accesstest.Key(t)
 		backup.putUser(keys[handle], handle, edit[0])
@@ -128,10 +129,10 @@ func TestMergeReportsWiderAccess(t *testing.T) {
 		backup.putMember("ops", keys[handle], roles[0])
 		standby.putMember("ops", keys[handle], roles[1])
 	}
-	left := bus.Membership{V: 1, Room: "ops", User: keys["removed"], Role: bus.Writer, Status: bus.Removed, AddedAt: past}
+	left := record.Membership{V: 1, Room: "ops", User: keys["removed"], Role: bus.Writer, Status: bus.Removed, AddedAt: past}
 	backup.put(PartMembers, "ops."+keys["removed"].Hex(), accesstest.Encode(t, left))
 
-	for handle, m := range map[bus.Handle]bus.Membership{
+	for handle, m := range map[bus.Handle]record.Membership{
 		"pinned": {Role: bus.Writer, AddedBy: bus.SSOActor},
 		"guest":  {Role: bus.Reader, ExpiresAt: &future},
 	} {

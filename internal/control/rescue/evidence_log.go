@@ -16,6 +16,7 @@ import (
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/probes"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -167,7 +168,7 @@ func (records accessRecords) revokeToken(key bus.UserKey, id string) string {
 		return ""
 	}
 	tokens := slices.Clone(u.LoginTokens())
-	i := slices.IndexFunc(tokens, func(t bus.LoginToken) bool { return t.ID == id && t.Ended != bus.TokenRevoked })
+	i := slices.IndexFunc(tokens, func(t record.LoginToken) bool { return t.ID == id && t.Ended != bus.TokenRevoked })
 	if i < 0 {
 		return ""
 	}

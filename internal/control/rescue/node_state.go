@@ -5,9 +5,9 @@ import (
 	"strings"
 	"time"
 
-	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -81,7 +81,7 @@ func (s *Snapshot) withAccessRecords(records accessRecords) *Snapshot {
 }
 
 // userIn returns the user that a record of the users stream describes, if it is a readable user record.
-func userIn(r stream.Record) (_ *bus.User, isUser bool) {
+func userIn(r stream.Record) (_ *record.User, isUser bool) {
 	if strings.Contains(r.Key, ".") { // a user's key has one token
 		return nil, false
 	}

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -475,7 +476,7 @@ func valueOrZero[T any](p *T, err error) (v T, _ error) {
 }
 
 // revokedRecord marks u as revoked at now, and returns the user record r with that new value.
-func revokedRecord(r stream.Record, u *bus.User, now time.Time) stream.Record {
+func revokedRecord(r stream.Record, u *record.User, now time.Time) stream.Record {
 	u.Status = bus.Revoked
 	u.RevokedAt = &now
 	u.Becomes = "" // cancels the activation of a new key in an unfinished rotation
@@ -583,8 +584,8 @@ func (p *restorePlan) planMembers(snap *Snapshot, live recordSet, conflictingRoo
 		case p.skippedUsers[user]:
 			p.skip(PartMembers, r.Key, "this user is left out")
 		case r.Value == nil: // a deletion needn't be restored
-		case err == nil && m.Status == bus.Present && roomCountByUser[user] >= bus.MaxRoomsPerUser:
-			p.skip(PartMembers, r.Key, fmt.Sprintf("this user is in %d rooms, the most there may be", bus.MaxRoomsPerUser))
+		case err == nil && m.Status == bus.Present && roomCountByUser[user] >= record.MaxRoomsPerUser:
+			p.skip(PartMembers, r.Key, fmt.Sprintf("this user is in %d rooms, the most there may be", record.MaxRoomsPerUser))
 		default:
 			if err == nil && m.Status == bus.Present {
 				roomCountByUser[user]++

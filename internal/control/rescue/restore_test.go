@@ -11,6 +11,7 @@ import (
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -35,7 +36,7 @@ func (f *recordFixture) put(part, key string, value []byte) {
 	}
 }
 
-func (f *recordFixture) putUser(k bus.UserKey, h bus.Handle, edit func(u *bus.User)) {
+func (f *recordFixture) putUser(k bus.UserKey, h bus.Handle, edit func(u *record.User)) {
 	u := accesstest.User(k, h)
 	if edit != nil {
 		edit(&u)
@@ -55,7 +56,7 @@ func (f *recordFixture) putRoom(id bus.RoomID, creator bus.UserKey, edit func(r 
 }
 
 func (f *recordFixture) putMember(id bus.RoomID, k bus.UserKey, role bus.RoomRole) {
-	m := bus.Membership{V: 1, Room: id, User: k, Role: role, Status: bus.Present, AddedAt: time.Unix(1_700_000_000, 0).UTC()}
+	m := record.Membership{V: 1, Room: id, User: k, Role: role, Status: bus.Present, AddedAt: time.Unix(1_700_000_000, 0).UTC()}
 	f.put(PartMembers, string(id)+"."+k.Hex(), accesstest.Encode(f.t, m))
 }
 
@@ -84,7 +85,7 @@ func mustPlan(t *testing.T, backup, cluster *recordFixture, o RestoreOptions) *r
 	return p
 }
 
-func markRevoked(u *bus.User) {
+func markRevoked(u *record.User) {
 	at := time.Unix(1_700_000_050, 0).UTC()
 	u.Status, u.RevokedAt = bus.Revoked, &at
 }
@@ -103,20 +104,20 @@ func (p *restorePlan) skipReason(part, key string) string {
 func TestRestoreHooks(t *testing.T) {
 	ann, before, bob := accesstest.Key(t), accesstest.Key(t), accesstest.Key(t)
 	backup, cluster := newRecordFixture(t), newRecordFixture(t)
-	backup.putUser(before, "ann", func(u *bus.User) { markRevoked(u); u.RotatedTo = &ann })
-	backup.putUser(ann, "ann", func(u *bus.User) { u.Rotates = &before })
+	backup.putUser(before, "ann", func(u *record.User) { markRevoked(u); u.RotatedTo = &ann })
+	backup.putUser(ann, "ann", func(u *record.User) { u.Rotates = &before })
 	backup.putUser(bob, "bob", nil)
 	backup.putRoom("alerts", ann, func(r *bus.Room) { r.Durable = true })
 	keys := map[string]bus.UserKey{}
-	hook := func(s *recordFixture, name bus.HookName, seenBy string, edit func(*bus.User)) {
+	hook := func(s *recordFixture, name bus.HookName, seenBy string, edit func(*record.User)) {
 		if keys[string(name)] == (bus.UserKey{}) {
 			keys[string(name)] = accesstest.Key(t)
 		}
 		k := keys[string(name)]
-		s.putUser(k, bus.HookHandle(k), func(u *bus.User) {
-			u.Hook = &bus.Hook{
+		s.putUser(k, record.HookHandle(k), func(u *record.User) {
+			u.Hook = &record.Hook{
 				Room: "alerts", Name: name, Topic: "x",
-				Secrets: []bus.HookSecret{{SHA256: bus.HashHookSecret(string(name)), SeenBy: seenBy}},
+				Secrets: []record.HookSecret{{SHA256: record.HashHookSecret(string(name)), SeenBy: seenBy}},
 			}
 			if edit != nil {
 				edit(u)
@@ -172,7 +173,7 @@ func TestRestoreTombstonesWin(t *testing.T) {
 	cluster.putUser(a, "alice", markRevoked)
 	backup.putUser(b, "bob", markRevoked)
 	cluster.putUser(b, "bob", nil)
-	backup.putUser(c, "carol", func(u *bus.User) { u.Role = bus.Admin })
+	backup.putUser(c, "carol", func(u *record.User) { u.Role = bus.Admin })
 	cluster.putUser(c, "carol", nil)
 	backup.putUser(d, "dave", markRevoked)
 	p := mustPlan(t, backup, cluster, RestoreOptions{Merge: true})
@@ -240,7 +241,7 @@ func TestRestoreRequiresEmptyCluster(t *testing.T) {
 	}
 	for name, edit := range map[string]func(*recordFixture){
 		"another user":    func(s *recordFixture) { s.putUser(b, "bob", nil) },
-		"the same, other": func(s *recordFixture) { s.putUser(a, "alice", func(u *bus.User) { u.Role = bus.Admin }) },
+		"the same, other": func(s *recordFixture) { s.putUser(a, "alice", func(u *record.User) { u.Role = bus.Admin }) },
 		"another room":    func(s *recordFixture) { s.putRoom("x", a, nil) },
 		"a foreign handle": func(s *recordFixture) {
 			s.put(PartHandles, "x", accesstest.Encode(t, change.Reservation{V: 1, User: b.Hex(), Handle: "x"}))
@@ -263,7 +264,7 @@ func TestRestoreTemporaryMembership(t *testing.T) {
 	now := time.Unix(1_700_000_200, 0).UTC()
 	for after, want := range map[time.Duration]bus.Code{-time.Minute: "", time.Minute: bus.Conflict} {
 		end := now.Add(after)
-		m := bus.Membership{V: 1, Room: "ops", User: a, Role: bus.Writer, Status: bus.Present, ExpiresAt: &end, Afterwards: bus.Reader}
+		m := record.Membership{V: 1, Room: "ops", User: a, Role: bus.Writer, Status: bus.Present, ExpiresAt: &end, Afterwards: bus.Reader}
 		backup, cluster := newRecordFixture(t), newRecordFixture(t)
 		backup.put(PartMembers, "ops."+a.Hex(), accesstest.Encode(t, m))
 		cluster.put(PartMembers, "ops."+a.Hex(), accesstest.Encode(t, m.At(end)))
@@ -351,8 +352,8 @@ func TestRestoreRevokesSuccessors(t *testing.T) {
 		old, new bus.UserKey
 		by       string
 	}{{"alice", a, thief, a.NKey()}, {"bob", b, given, "direct"}} {
-		backup.putUser(x.old, x.handle, func(u *bus.User) { markRevoked(u); u.RotatedTo = &x.new })
-		backup.putUser(x.new, x.handle, func(u *bus.User) { u.Rotates, u.CreatedBy = &x.old, x.by })
+		backup.putUser(x.old, x.handle, func(u *record.User) { markRevoked(u); u.RotatedTo = &x.new })
+		backup.putUser(x.new, x.handle, func(u *record.User) { u.Rotates, u.CreatedBy = &x.old, x.by })
 	}
 	snap := backup.snapshot()
 	for name, want := range map[string]map[bus.UserKey]bus.Status{

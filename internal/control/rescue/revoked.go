@@ -5,6 +5,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // This file finds the secrets that the users in RestoreOptions.Revoked may still have.
@@ -36,7 +37,7 @@ func (people revokedPeople) find(matches func(revokedPerson) bool) (_ bus.Handle
 }
 
 // whoKnowsToken returns a revoked user who may know a login token, because they hold the key that created it.
-func (people revokedPeople) whoKnowsToken(t bus.LoginToken) (_ bus.Handle, isKnown bool) {
+func (people revokedPeople) whoKnowsToken(t record.LoginToken) (_ bus.Handle, isKnown bool) {
 	return people.find(func(p revokedPerson) bool { return p.heldKeys[t.CreatedBy] })
 }
 

@@ -6,6 +6,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 )
 
 // ann added the machine deploy, which added bot. She may have both keys, so a restore that revokes her doesn't bring back the
@@ -14,12 +15,12 @@ func TestRestoreWithholdsSecretsOfAddedMachines(t *testing.T) {
 	f := newTokenFixture(t)
 	deploy, hook, bob := accesstest.Key(t), accesstest.Key(t), accesstest.Key(t)
 	f.putUser(bob, "bob", nil)
-	f.putUser(deploy, "deploy", func(u *bus.User) { u.Machine, u.Role, u.CreatedBy = true, bus.Admin, f.admin.NKey() })
-	f.putUser(f.bot, "bot", func(u *bus.User) { f.withTokens(u); u.CreatedBy = deploy.NKey() })
+	f.putUser(deploy, "deploy", func(u *record.User) { u.Machine, u.Role, u.CreatedBy = true, bus.Admin, f.admin.NKey() })
+	f.putUser(f.bot, "bot", func(u *record.User) { f.withTokens(u); u.CreatedBy = deploy.NKey() })
 	f.putRoom("alerts", f.bot, func(r *bus.Room) { r.Durable = true })
-	f.putUser(hook, bus.HookHandle(hook), func(u *bus.User) {
-		secret := bus.HookSecret{SHA256: bus.HashHookSecret("secret"), SeenBy: f.bot.NKey()}
-		u.Hook = &bus.Hook{Room: "alerts", Name: "pager", Topic: "x", Secrets: []bus.HookSecret{secret}}
+	f.putUser(hook, record.HookHandle(hook), func(u *record.User) {
+		secret := record.HookSecret{SHA256: record.HashHookSecret("secret"), SeenBy: f.bot.NKey()}
+		u.Hook = &record.Hook{Room: "alerts", Name: "pager", Topic: "x", Secrets: []record.HookSecret{secret}}
 	})
 	for _, c := range []struct {
 		revoked     bus.UserKey

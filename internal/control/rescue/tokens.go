@@ -11,6 +11,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/natsperm"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/transition"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -88,7 +90,7 @@ func differsOnlyInWithheldTokens(a, b stream.Record) bool {
 }
 
 // withAllRevived returns u with all the login tokens that a restore has withheld made valid again.
-func withAllRevived(u bus.User) bus.User {
+func withAllRevived(u record.User) record.User {
 	tokens := slices.Clone(u.LoginTokens())
 	for i, t := range tokens {
 		if t.Ended == bus.TokenRestored {
@@ -188,14 +190,14 @@ func reviveTokens(ctx context.Context, store *change.Store, tokens []revival) er
 
 // reportWiderLogins reports the account grants, workload logins and login tokens of a user that allow more in the
 // cluster (live) than in the snapshot (saved).
-func reportWiderLogins(saved, live bus.User, now time.Time, report reportFunc) {
+func reportWiderLogins(saved, live record.User, now time.Time, report reportFunc) {
 	name := live.Handle
 	for _, liveGrant := range live.ValidGrants(now) {
 		revoke := bus.Command("unibusctl account revoke %s %s", liveGrant.Account, name)
 		switch savedGrant, wasGranted := saved.GrantFor(liveGrant.Account, now); {
 		case !wasGranted:
 			report(revoke, "%s has account %s here, and not in the backup", name, liveGrant.Account)
-		case !savedGrant.Includes(liveGrant.AccountRights):
+		case !natsperm.Includes(savedGrant.AccountAccess.AccountRights, liveGrant.AccountRights):
 			report(revoke, "%s may do more in account %s here than in the backup (%s)", name, liveGrant.Account, savedGrant.AccountRights)
 		case expiresEarlier(savedGrant.ExpiresAt, liveGrant.ExpiresAt):
 			report(revoke, "%s has account %s until %s in the backup, and longer here", name, liveGrant.Account, formatTime(savedGrant.ExpiresAt))

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 )
 
 const (
@@ -25,9 +26,9 @@ var (
 	nextYear     = time.Unix(1_800_000_000, 0).UTC()
 )
 
-func shopGrant(mode bus.AccountMode) bus.AccountGrant {
+func shopGrant(mode bus.AccountMode) record.AccountGrant {
 	rights := bus.AccountRights{Mode: mode}
-	return bus.AccountGrant{Account: "shop", AccountRights: rights, GrantedAt: beforeBackup, GrantedBy: "direct"}
+	return record.AccountGrant{Account: "shop", AccountRights: rights, GrantedAt: beforeBackup, GrantedBy: "direct"}
 }
 
 // tokenFixture is a backup with an admin, and a machine with tokens. The admin has created the token for the account.
@@ -38,14 +39,14 @@ type tokenFixture struct {
 
 func newTokenFixture(t *testing.T) tokenFixture {
 	f := tokenFixture{newRecordFixture(t), accesstest.Key(t), accesstest.Key(t)}
-	f.putUser(f.admin, "ann", func(u *bus.User) { u.Role = bus.Admin })
+	f.putUser(f.admin, "ann", func(u *record.User) { u.Role = bus.Admin })
 	f.putUser(f.bot, "bot", f.withTokens)
 	return f
 }
 
-func (f tokenFixture) withTokens(u *bus.User) {
+func (f tokenFixture) withTokens(u *record.User) {
 	u.Machine = true
-	*u = u.WithAccountGrants([]bus.AccountGrant{shopGrant(bus.AccountFull)}).WithLoginTokens([]bus.LoginToken{
+	*u = u.WithAccountGrants([]record.AccountGrant{shopGrant(bus.AccountFull)}).WithLoginTokens([]record.LoginToken{
 		{ID: shopToken, Account: "shop", CreatedAt: beforeBackup, CreatedBy: f.admin.NKey()},
 		{ID: roomsToken, CreatedAt: beforeBackup, CreatedBy: f.bot.NKey()},
 		{ID: revokedToken, CreatedAt: beforeBackup, CreatedBy: f.bot.NKey(), Ended: bus.TokenRevoked},
@@ -54,7 +55,7 @@ func (f tokenFixture) withTokens(u *bus.User) {
 }
 
 // restored returns a cluster into which the backup was restored without tokens, and whose machine was then edited.
-func (f tokenFixture) restored(edit func(*bus.User)) *recordFixture {
+func (f tokenFixture) restored(edit func(*record.User)) *recordFixture {
 	cluster := newRecordFixture(f.t)
 	cluster.records = mustPlan(f.t, f.recordFixture, cluster, RestoreOptions{}).writes
 	u, err := access.DecodeUser(cluster.records[PartUsers][f.bot.Hex()])
@@ -117,19 +118,19 @@ func TestRestoreRevivesTokensOnlyOnRequest(t *testing.T) {
 // ended the token since.
 func TestSecondRestoreRevivesWithheldTokens(t *testing.T) {
 	f := newTokenFixture(t)
-	same := mustPlan(t, f.recordFixture, f.restored(func(*bus.User) {}), RestoreOptions{})
+	same := mustPlan(t, f.recordFixture, f.restored(func(*record.User) {}), RestoreOptions{})
 	if len(same.writes[PartUsers])+len(same.skipped)+len(same.toRevive) > 0 || describeTokens(same.tokens) != "a1 false, a2 false" {
 		t.Errorf("the same restore again: %+v, revives %v", same.report(), same.toRevive)
 	}
 	for name, c := range map[string]struct {
-		edit func(*bus.User)
+		edit func(*record.User)
 		want []revival
 	}{
-		"nothing":       {func(*bus.User) {}, []revival{{f.bot, shopToken}, {f.bot, roomsToken}}},
-		"token revoked": {func(u *bus.User) { (*u.Tokens)[0].Ended = bus.TokenRevoked }, []revival{{f.bot, roomsToken}}},
-		"token revived": {func(u *bus.User) { (*u.Tokens)[0].Ended = "" }, []revival{{f.bot, roomsToken}}},
-		"granted anew":  {func(u *bus.User) { (*u.Grants)[0].GrantedAt = afterBackup }, []revival{{f.bot, roomsToken}}},
-		"interrupted":   {func(u *bus.User) { u.InterruptedAt = &afterBackup }, nil},
+		"nothing":       {func(*record.User) {}, []revival{{f.bot, shopToken}, {f.bot, roomsToken}}},
+		"token revoked": {func(u *record.User) { (*u.Tokens)[0].Ended = bus.TokenRevoked }, []revival{{f.bot, roomsToken}}},
+		"token revived": {func(u *record.User) { (*u.Tokens)[0].Ended = "" }, []revival{{f.bot, roomsToken}}},
+		"granted anew":  {func(u *record.User) { (*u.Grants)[0].GrantedAt = afterBackup }, []revival{{f.bot, roomsToken}}},
+		"interrupted":   {func(u *record.User) { u.InterruptedAt = &afterBackup }, nil},
 	} {
 		p := mustPlan(t, f.recordFixture, f.restored(c.edit), RestoreOptions{Merge: true, ReviveTokens: TokenChoice{All: true}})
 		if !slices.Equal(p.toRevive, c.want) {
@@ -140,23 +141,23 @@ func TestSecondRestoreRevivesWithheldTokens(t *testing.T) {
 
 func TestMergeReportsWiderGrantsAndTokens(t *testing.T) {
 	f := newTokenFixture(t)
-	endGrant := func(u *bus.User) { (*u.Grants)[0].EndedAt = &beforeBackup }
+	endGrant := func(u *record.User) { (*u.Grants)[0].EndedAt = &beforeBackup }
 	revoke := []string{"account revoke shop bot"}
 	for name, c := range map[string]struct {
-		inBackup func(*bus.User)
+		inBackup func(*record.User)
 		want     []string
 	}{
 		"grant ended":     {endGrant, []string{"account revoke shop bot", "token revoke " + shopToken}},
-		"grant narrower":  {func(u *bus.User) { (*u.Grants)[0].Mode = bus.AccountSubscribeOnly }, revoke},
-		"grant temporary": {func(u *bus.User) { (*u.Grants)[0].ExpiresAt = &nextYear }, revoke},
-		"key disabled":    {func(u *bus.User) { u.KeyDisabled = true }, []string{"user set bot --no-key", "token revoke " + roomsToken}},
-		"grant by group":  {func(u *bus.User) { (*u.Grants)[0].GrantedBy = bus.SSOActor }, revoke},
-		"grant limited":   {func(u *bus.User) { (*u.Grants)[0].MaxConnections = 5 }, []string{"account grant shop bot --max-connections 5"}},
-		"token revoked":   {func(u *bus.User) { (*u.Tokens)[1].Ended = bus.TokenRevoked }, []string{"token revoke " + roomsToken}},
-		"token unknown":   {func(u *bus.User) { *u.Tokens = (*u.Tokens)[1:] }, []string{"token revoke " + shopToken}},
+		"grant narrower":  {func(u *record.User) { (*u.Grants)[0].Mode = bus.AccountSubscribeOnly }, revoke},
+		"grant temporary": {func(u *record.User) { (*u.Grants)[0].ExpiresAt = &nextYear }, revoke},
+		"key disabled":    {func(u *record.User) { u.KeyDisabled = true }, []string{"user set bot --no-key", "token revoke " + roomsToken}},
+		"grant by group":  {func(u *record.User) { (*u.Grants)[0].GrantedBy = bus.SSOActor }, revoke},
+		"grant limited":   {func(u *record.User) { (*u.Grants)[0].MaxConnections = 5 }, []string{"account grant shop bot --max-connections 5"}},
+		"token revoked":   {func(u *record.User) { (*u.Tokens)[1].Ended = bus.TokenRevoked }, []string{"token revoke " + roomsToken}},
+		"token unknown":   {func(u *record.User) { *u.Tokens = (*u.Tokens)[1:] }, []string{"token revoke " + shopToken}},
 	} {
 		other := newRecordFixture(t)
-		other.putUser(f.bot, "bot", func(u *bus.User) { f.withTokens(u); c.inBackup(u) })
+		other.putUser(f.bot, "bot", func(u *record.User) { f.withTokens(u); c.inBackup(u) })
 		var got []string
 		for _, w := range mustPlan(t, other, f.recordFixture, RestoreOptions{Merge: true}).report().Wider {
 			got = append(got, strings.TrimPrefix(w.Next, "unibusctl "))

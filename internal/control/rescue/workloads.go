@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -26,7 +27,7 @@ func endWorkloads(r stream.Record) stream.Record {
 }
 
 // withWorkloadsEnded returns u with all of its active workload logins marked as ended by a restore.
-func withWorkloadsEnded(u bus.User) bus.User {
+func withWorkloadsEnded(u record.User) record.User {
 	logins := slices.Clone(u.WorkloadLogins())
 	for i, w := range logins {
 		if w.Ended == "" {
@@ -79,7 +80,7 @@ func reportWiderIssuer(savedRecord, liveRecord stream.Record, report reportFunc)
 // reportWiderWorkloads finds access that a user has in the cluster (live) but not in the snapshot (saved). It reports
 // each workload login that works now, unless the snapshot has a working one with the same name and rule. WorkloadEnd
 // returns "" for a login that works.
-func reportWiderWorkloads(saved, live bus.User, now time.Time, report reportFunc) {
+func reportWiderWorkloads(saved, live record.User, now time.Time, report reportFunc) {
 	for _, liveLogin := range live.WorkloadLogins() {
 		isSaved := slices.ContainsFunc(saved.WorkloadLogins(), func(savedLogin bus.WorkloadLogin) bool {
 			return savedLogin.Name == liveLogin.Name && savedLogin.Equal(liveLogin.WorkloadRule) && saved.WorkloadEnd(savedLogin, now) == ""

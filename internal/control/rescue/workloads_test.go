@@ -7,13 +7,14 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
 // A backup cannot show a later revoke, so no option of a restore brings a workload login back. A second run finds nothing to do.
 func TestRestoreEndsWorkloadLogins(t *testing.T) {
 	now := time.Now()
-	machine := bus.User{V: bus.UserVersion, Key: bus.RandomPublicKey(), Handle: "billing", Role: bus.Member, Status: bus.Active, Machine: true}
+	machine := record.User{V: record.UserVersion, Key: record.RandomPublicKey(), Handle: "billing", Role: bus.Member, Status: bus.Active, Machine: true}
 	value, err := json.Marshal(machine.WithWorkloadLogins([]bus.WorkloadLogin{{
 		ID: "9f86d081884c7d65", Name: "k8s",
 		Issuer: "prod", Account: "shop", Claims: []bus.Claim{{Name: "sub", Value: "billing"}},

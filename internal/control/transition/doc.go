@@ -2,7 +2,7 @@
 // Each change is a pure function from the old record to the new one. Package change is responsible for authorizing the
 // caller and storing the result.
 //
-// Before you pass in a membership, apply its expiry with bus.Membership.At.
+// Before you pass in a membership, apply its expiry with record.Membership.At.
 //
 // Transitions follow two rules, which TestAccessModel in package change checks after every step.
 //

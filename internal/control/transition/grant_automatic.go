@@ -4,6 +4,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/natsperm"
+	"unibus.internal/internal/control/record"
 )
 
 // This file has the grant transitions that no admin requests: an expiry, and the enrollment of a host.
@@ -13,7 +15,7 @@ import (
 //
 // This is only bookkeeping, because an expired grant stops working by itself. It lets the caller handle each expiry
 // once: write an audit entry, and confirm that the user's connections are closed.
-func ExpireGrants(u bus.User, now time.Time) (_ bus.User, expired []bus.AppAccount) {
+func ExpireGrants(u record.User, now time.Time) (_ record.User, expired []bus.AppAccount) {
 	for _, grant := range u.AccountGrants() {
 		// Skip a grant that is already marked as ended, or hasn't expired.
 		if grant.EndedAt != nil || grant.IsValidAt(now) {
@@ -39,10 +41,10 @@ func ExpireGrants(u bus.User, now time.Time) (_ bus.User, expired []bus.AppAccou
 //
 // A machine that was rebuilt can join again and take over its old username. previousHost is then its old user record,
 // and otherwise zero.
-func (c Change) GrantToHost(host bus.User, inviteAccounts []bus.AccountAccess, previousHost bus.User) bus.User {
+func (c Change) GrantToHost(host record.User, inviteAccounts []bus.AccountAccess, previousHost record.User) record.User {
 	for _, offered := range inviteAccounts {
 		offered.AccountRights = offered.For(host.Handle) // fill in the host's username
-		g := bus.AccountGrant{AccountAccess: offered, GrantedAt: c.At, GrantedBy: c.By}
+		g := record.AccountGrant{AccountAccess: offered, GrantedAt: c.At, GrantedBy: c.By}
 
 		// A rebuilt machine gets the narrower of its old grant and the offer, so that joining again doesn't undo what
 		// an admin has narrowed or revoked.
@@ -68,7 +70,7 @@ func (c Change) GrantToHost(host bus.User, inviteAccounts []bus.AccountAccess, p
 //
 // isComparable is false if neither includes the other, as with "orders.>" and "billing.>". The permissions are then
 // unchanged, and an admin has to decide.
-func (c Change) inheritGrant(grant bus.AccountGrant, offered bus.AccountRights) (_ bus.AccountGrant, isComparable bool) {
+func (c Change) inheritGrant(grant record.AccountGrant, offered bus.AccountRights) (_ record.AccountGrant, isComparable bool) {
 	// Grants form a chain: Afterwards takes over when a grant expires. Narrow the rest of the chain in the same way.
 	if grant.Afterwards != nil {
 		next, isNextComparable := c.inheritGrant(*grant.Afterwards, offered)
@@ -81,8 +83,8 @@ func (c Change) inheritGrant(grant bus.AccountGrant, offered bus.AccountRights) 
 
 	switch {
 	// Keep the grant as it is if it has ended, only caps what the user's groups give, or is no wider than the offer.
-	case !grant.IsValidAt(c.At) || grant.LimitsGroup || offered.Includes(grant.AccountRights):
-	case grant.Includes(offered): // the offer is narrower
+	case !grant.IsValidAt(c.At) || grant.LimitsGroup || natsperm.Includes(offered, grant.AccountRights):
+	case natsperm.Includes(grant.AccountAccess.AccountRights, offered): // the offer is narrower
 		grant.AccountRights = offered
 		grant.GrantedAt = c.At
 		grant.GrantedBy = c.By

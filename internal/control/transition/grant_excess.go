@@ -6,15 +6,16 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/wildcard"
+	"unibus.internal/internal/control/natsperm"
 )
 
-// This file compares one set of permissions with several others at once. Unlike bus.AccountRights.Includes, it takes
+// This file compares one set of permissions with several others at once. Unlike natsperm.Includes, it takes
 // the patterns at face value. What a wildcard may leak only causes a warning, and never makes a command fail.
 
 // findExcess describes the first thing that r allows and none of others does, such as "publish to orders.>". It returns
 // "" if there is no such thing.
 func findExcess(r bus.AccountRights, others ...bus.AccountRights) string {
-	if slices.ContainsFunc(others, func(other bus.AccountRights) bool { return other.Includes(r) }) {
+	if slices.ContainsFunc(others, func(other bus.AccountRights) bool { return natsperm.Includes(other, r) }) {
 		return ""
 	}
 	if r.Mode == bus.AccountFull {
@@ -30,7 +31,7 @@ func findExcess(r bus.AccountRights, others ...bus.AccountRights) string {
 		publish, subscribe := other.Permissions()
 		othersPublish = append(othersPublish, publish)
 		othersSubscribe = append(othersSubscribe, subscribe)
-		responsesCovered = responsesCovered || other.Includes(responsesOnly)
+		responsesCovered = responsesCovered || natsperm.Includes(other, responsesOnly)
 	}
 
 	publish, subscribe := r.Permissions()
@@ -51,7 +52,7 @@ func findExcess(r bus.AccountRights, others ...bus.AccountRights) string {
 func isWithin(r, other bus.AccountRights) bool {
 	hasQueue := func(pattern string) bool { return strings.Contains(pattern, " ") }
 	if slices.ContainsFunc(other.Subscribe.Allow, hasQueue) { // a pattern with a queue group also narrows the other patterns
-		return other.Includes(r)
+		return natsperm.Includes(other, r)
 	}
 	return findExcess(r, other) == ""
 }

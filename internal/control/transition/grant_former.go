@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // This file handles a user's baseline grant: the former permissions from which a new grant starts after a revocation or
@@ -16,7 +17,7 @@ import (
 // read-only baseline. It returns nil if u never had any permissions.
 //
 // grants describes the two sources of u's access: direct grants, such as an admin's, and single sign-on groups.
-func (c Change) baselineGrant(u bus.User, grants grantState) *bus.AccountGrant {
+func (c Change) baselineGrant(u record.User, grants grantState) *record.AccountGrant {
 	periods := u.GrantPeriods(grants.account, c.At) // u's current and future access from both sources, in time order
 
 	// The groups don't count if they give nothing, if an admin has revoked the account, or if u has no current or
@@ -54,7 +55,7 @@ func (s grantState) hasOnlyLimitsLeft() bool {
 //
 // g is the first of a chain of grants, in which Afterwards takes over when a grant expires. preserveBaseline returns
 // the chain, if necessary with one more grant at the end. That grant gives no access by itself.
-func (c Change) preserveBaseline(s grantState, g bus.AccountGrant) bus.AccountGrant {
+func (c Change) preserveBaseline(s grantState, g record.AccountGrant) record.AccountGrant {
 	isTemporary := g.ExpiresAt != nil && g.EndedAt == nil && !g.LimitsGroup // LimitsGroup would make g a mere cap on what groups give
 	switch {
 	case g.Afterwards != nil: // go on to the end of the chain
@@ -82,18 +83,18 @@ func (c Change) preserveBaseline(s grantState, g bus.AccountGrant) bus.AccountGr
 }
 
 // noLimits returns a limit that limits nothing, which leaves an account to the user's single sign-on groups: see
-// bus.AccountGrant.FollowsGroups.
-func (c Change) noLimits(account bus.AppAccount) *bus.AccountGrant {
+// record.AccountGrant.FollowsGroups.
+func (c Change) noLimits(account bus.AppAccount) *record.AccountGrant {
 	g := c.applyRequest(fullGrant(account), bus.GrantChange{})
 	g.LimitsGroup = true
 	return &g
 }
 
 // IsOnlyHistory reports whether g, which follows another grant, neither gives nor withholds anything.
-func IsOnlyHistory(g bus.AccountGrant) bool {
+func IsOnlyHistory(g record.AccountGrant) bool {
 	return g.FollowsGroups() || hasLapsed(&g)
 }
 
 // hasLapsed reports whether g has ended without being revoked, so that the user's single sign-on groups decide. g may
 // be nil.
-func hasLapsed(g *bus.AccountGrant) bool { return g != nil && g.EndedAt != nil && g.RevokedBy == "" }
+func hasLapsed(g *record.AccountGrant) bool { return g != nil && g.EndedAt != nil && g.RevokedBy == "" }

@@ -6,13 +6,15 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/natsperm"
+	"unibus.internal/internal/control/record"
 )
 
 // This file has the transitions between a user's direct grants and those from their single sign-on groups.
 
 // SetGroupGrants returns u with the grants from their single sign-on groups replaced by fromGroups. Their direct
 // grants, limits and revocations are kept.
-func (c Change) SetGroupGrants(u bus.User, fromGroups []bus.AccountAccess) bus.User {
+func (c Change) SetGroupGrants(u record.User, fromGroups []bus.AccountAccess) record.User {
 	grants := slices.Clone(withoutGroups(u).AccountGrants())
 	for _, access := range fromGroups {
 		access.AccountRights = access.For(u.Handle) // fill in the username
@@ -20,7 +22,7 @@ func (c Change) SetGroupGrants(u bus.User, fromGroups []bus.AccountAccess) bus.U
 		// Keep an unchanged grant as it is, with its original time.
 		g, existed := u.GroupGrant(access.Account)
 		if !existed || !g.Equal(access.AccountRights) {
-			g = bus.AccountGrant{AccountAccess: access, GrantedAt: c.At, GrantedBy: bus.SSOActor}
+			g = record.AccountGrant{AccountAccess: access, GrantedAt: c.At, GrantedBy: bus.SSOActor}
 			grants = addOverlapsToLimits(grants, access) // keep the user's limits from hiding what both they and the group allow
 		}
 		grants = append(grants, g)
@@ -41,13 +43,13 @@ const maxExpandedGrantBytes = 6 << 10
 // subject already, so it allows nothing new.
 //
 // It returns an updated copy of grants, or grants itself if the copy would be too large.
-func addOverlapsToLimits(grants []bus.AccountGrant, fromGroups bus.AccountAccess) []bus.AccountGrant {
+func addOverlapsToLimits(grants []record.AccountGrant, fromGroups bus.AccountAccess) []record.AccountGrant {
 	expanded := slices.Clone(grants)
 	for i := range expanded {
 		// For the groups' account, visit the grant and the chain of grants that take over when it expires (Afterwards).
 		for grant := &expanded[i]; grant != nil && grant.Account == fromGroups.Account; grant = grant.Afterwards {
 			if grant.LimitsGroup {
-				grant.AccountRights = grant.WithOverlaps(fromGroups.AccountRights)
+				grant.AccountRights = natsperm.WithOverlaps(grant.AccountAccess.AccountRights, fromGroups.AccountRights)
 			}
 
 			// slices.Clone didn't copy the chain, which the cached user record shares. Copy the next link before the
@@ -66,7 +68,7 @@ func addOverlapsToLimits(grants []bus.AccountGrant, fromGroups bus.AccountAccess
 
 // ReturnToGroups lets a user's single sign-on groups alone decide their access to an account. It drops whatever was set
 // for the user directly: a grant, limits or a revocation.
-func (c Change) ReturnToGroups(u bus.User, account bus.AppAccount) bus.User {
+func (c Change) ReturnToGroups(u record.User, account bus.AppAccount) record.User {
 	if _, hasDirect := u.OwnGrant(account, c.At); !hasDirect {
 		return u
 	}
@@ -85,14 +87,14 @@ func (c Change) ReturnToGroups(u bus.User, account bus.AppAccount) bus.User {
 
 // HoldsGroupsBack reports whether u has a revocation or limits that keep them from getting everything that their single
 // sign-on groups may give in an account, at now or later.
-func HoldsGroupsBack(u bus.User, account bus.AppAccount, now time.Time) bool {
+func HoldsGroupsBack(u record.User, account bus.AppAccount, now time.Time) bool {
 	return slices.ContainsFunc(u.GroupLimits(now), func(l bus.GroupLimit) bool { return l.Account == account })
 }
 
 // AdoptGroupGrants converts the access that u has through single sign-on groups into direct grants, both now and after
 // each expiry. It is for a user who is being unlinked from single sign-on. A revoked account stays revoked.
-func (c Change) AdoptGroupGrants(u bus.User) bus.User {
-	if !slices.ContainsFunc(u.AccountGrants(), bus.AccountGrant.IsByGroup) {
+func (c Change) AdoptGroupGrants(u record.User) record.User {
+	if !slices.ContainsFunc(u.AccountGrants(), record.AccountGrant.IsByGroup) {
 		return u
 	}
 
@@ -110,7 +112,7 @@ func (c Change) AdoptGroupGrants(u bus.User) bus.User {
 
 // detachFromGroups returns a user's direct grant, changed so that it no longer depends on their single sign-on groups.
 // Wherever it left the permissions to the groups, it gets those of group, the groups' current grant. direct may be nil.
-func (c Change) detachFromGroups(direct *bus.AccountGrant, group bus.AccountGrant) bus.AccountGrant {
+func (c Change) detachFromGroups(direct *record.AccountGrant, group record.AccountGrant) record.AccountGrant {
 	if direct == nil || hasLapsed(direct) {
 		return group
 	}
@@ -119,7 +121,7 @@ func (c Change) detachFromGroups(direct *bus.AccountGrant, group bus.AccountGran
 
 	// A limit on the groups' grant becomes an ordinary grant for what both allow.
 	if g.LimitsGroup {
-		g.AccountRights = group.Intersect(g.AccountRights)
+		g.AccountRights = natsperm.Intersect(group.AccountAccess.AccountRights, g.AccountRights)
 		g.LimitsGroup = false
 	}
 

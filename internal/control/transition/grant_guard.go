@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // This file has the guard, which makes sure that no command adds a permission or a period of access that it didn't
@@ -43,7 +44,7 @@ func (rs requestScope) at(t time.Time) allowance {
 // An unrequestedGain is something that a change would give although the request didn't ask for it.
 type unrequestedGain struct {
 	what   string // such as "publish to orders.>"
-	period bus.GrantPeriod
+	period record.GrantPeriod
 }
 
 // findUnrequestedGain guards against a grant command giving more than the admin asked for. old and next are the user's
@@ -51,7 +52,7 @@ type unrequestedGain struct {
 //
 // At every time from now on, whatever next allows in the account must come from either old or scope.
 // findUnrequestedGain returns the first thing that doesn't, such as "publish to orders.>", or nil if all is well.
-func findUnrequestedGain(old, next bus.User, account bus.AppAccount, now time.Time, scope requestScope) *unrequestedGain {
+func findUnrequestedGain(old, next record.User, account bus.AppAccount, now time.Time, scope requestScope) *unrequestedGain {
 	// Check each span of time in which next gives access and nothing changes. Every span is checked as it stands, and
 	// again on the assumption that the user has left their single sign-on groups.
 	for _, span := range comparePeriods(old, next, account, now, scope.until, scope.exceptionEnd) {
@@ -149,7 +150,7 @@ func (c Change) scopeOf(grants grantState, request bus.GrantChange) requestScope
 
 // allowanceFor returns what request may give: the requested permissions, plus the permissions and connection limit of
 // base where the request leaves those as they are.
-func allowanceFor(request bus.GrantChange, requested []bus.AccountRights, base bus.AccountGrant) allowance {
+func allowanceFor(request bus.GrantChange, requested []bus.AccountRights, base record.AccountGrant) allowance {
 	a := allowance{rights: requested, connections: base.MaxConnections}
 	if request.MaxConnections != nil {
 		a.connections = *request.MaxConnections
@@ -162,7 +163,7 @@ func allowanceFor(request bus.GrantChange, requested []bus.AccountRights, base b
 
 // allowanceForEnded returns what request may give to a user whose former grant no longer gives access. As in
 // allowanceFor, that is the requested permissions, plus those of former that the request leaves as they are.
-func allowanceForEnded(request bus.GrantChange, requested []bus.AccountRights, former bus.AccountGrant) allowance {
+func allowanceForEnded(request bus.GrantChange, requested []bus.AccountRights, former record.AccountGrant) allowance {
 	if isOnlyLimit(request) {
 		return allowance{} // a limit or a deny rule doesn't revive a grant that has ended
 	}

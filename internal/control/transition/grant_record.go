@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/natsperm"
+	"unibus.internal/internal/control/record"
 )
 
 // This file reads and writes the grants in a user's record.
@@ -15,11 +17,11 @@ import (
 // doesn't have is nil.
 type grantState struct {
 	account     bus.AppAccount
-	validDirect *bus.AccountGrant // the direct grant or limits, if valid
-	lastDirect  *bus.AccountGrant // the direct grant or limits, even if ended
-	fromGroups  *bus.AccountGrant // what the user's single sign-on groups give
-	effective   *bus.AccountGrant // what the user has as a result of validDirect and fromGroups
-	baseline    *bus.AccountGrant // what a later grant would start from: see baselineGrant
+	validDirect *record.AccountGrant // the direct grant or limits, if valid
+	lastDirect  *record.AccountGrant // the direct grant or limits, even if ended
+	fromGroups  *record.AccountGrant // what the user's single sign-on groups give
+	effective   *record.AccountGrant // what the user has as a result of validDirect and fromGroups
+	baseline    *record.AccountGrant // what a later grant would start from: see baselineGrant
 
 	revokedBy string // who has revoked the account, even if a temporary grant overrides that revocation
 }
@@ -27,7 +29,7 @@ type grantState struct {
 // grantsOf collects what u's record says about one application account, at the time of the change. Access has two
 // sources: a direct grant, such as an admin's, and single sign-on groups. The result describes each source, and the
 // effective access that they give together.
-func (c Change) grantsOf(u bus.User, account bus.AppAccount) grantState {
+func (c Change) grantsOf(u record.User, account bus.AppAccount) grantState {
 	s := grantState{account: account}
 	if direct, ok := u.OwnGrant(account, c.At); ok {
 		s.lastDirect = &direct // set even if the grant has ended
@@ -67,13 +69,13 @@ func (s grantState) isException() bool {
 }
 
 // groupExceeds reports whether the user's single sign-on groups would give more than g, if g were gone.
-func (s grantState) groupExceeds(g bus.AccountGrant) bool {
+func (s grantState) groupExceeds(g record.AccountGrant) bool {
 	return s.fromGroups != nil && s.revokedBy == "" && !allowsAllOf(g, *s.fromGroups)
 }
 
 // startingGrant returns the grant that a command modifies: the one in effect. If there is none, it has the permissions
 // and connection limit of the user's last direct grant, which has ended, or else full access.
-func (s grantState) startingGrant() bus.AccountGrant {
+func (s grantState) startingGrant() record.AccountGrant {
 	if s.effective != nil {
 		return *s.effective
 	}
@@ -87,61 +89,61 @@ func (s grantState) startingGrant() bus.AccountGrant {
 
 // hasInbox reports whether the user's direct grant, or one that follows it, has this private inbox.
 func (s grantState) hasInbox(inbox string) bool {
-	return s.validDirect != nil && slices.ContainsFunc(Sequence(*s.validDirect), func(g bus.AccountGrant) bool { return g.Inbox == inbox })
+	return s.validDirect != nil && slices.ContainsFunc(Sequence(*s.validDirect), func(g record.AccountGrant) bool { return g.Inbox == inbox })
 }
 
 // store returns u with next as their direct grant, or u itself if that would change nothing but the author and the
 // time.
-func (s grantState) store(u bus.User, next bus.AccountGrant) bus.User {
+func (s grantState) store(u record.User, next record.AccountGrant) record.User {
 	if s.validDirect != nil && slices.EqualFunc(Sequence(*s.validDirect), Sequence(next), hasSameTerms) {
 		return u
 	}
 	return withDirectGrant(u, next)
 }
 
-func hasSameTerms(a, b bus.AccountGrant) bool {
+func hasSameTerms(a, b record.AccountGrant) bool {
 	hasSameEnd := !isLater(a.ExpiresAt, b.ExpiresAt) && !isLater(b.ExpiresAt, a.ExpiresAt)
 	return a.Equal(b.AccountRights) && a.MaxConnections == b.MaxConnections &&
 		a.LimitsGroup == b.LimitsGroup && hasSameEnd
 }
 
 // Sequence returns g and the grants that follow it, in the order in which they apply.
-func Sequence(g bus.AccountGrant) []bus.AccountGrant {
-	all := []bus.AccountGrant{g}
+func Sequence(g record.AccountGrant) []record.AccountGrant {
+	all := []record.AccountGrant{g}
 	for next := g.Afterwards; next != nil; next = next.Afterwards {
 		all = append(all, *next)
 	}
 	return all
 }
 
-func fullGrant(account bus.AppAccount) bus.AccountGrant {
-	return bus.AccountGrant{Account: account, Mode: bus.AccountFull}
+func fullGrant(account bus.AppAccount) record.AccountGrant {
+	return record.AccountGrant{Account: account, Mode: bus.AccountFull}
 }
 
 // allowsAllOf reports whether g allows every subject that other allows, and as many connections.
-func allowsAllOf(g, other bus.AccountGrant) bool {
-	return g.Includes(other.AccountRights) && g.MaxConnections.Includes(other.MaxConnections)
+func allowsAllOf(g, other record.AccountGrant) bool {
+	return natsperm.Includes(g.AccountAccess.AccountRights, other.AccountRights) && g.MaxConnections.Includes(other.MaxConnections)
 }
 
 // isLater reports whether the expiry a is later than b. nil means never.
 func isLater(a, b *time.Time) bool { return b != nil && (a == nil || a.After(*b)) }
 
 // withDirectGrant returns u with g in place of their direct grant for that account.
-func withDirectGrant(u bus.User, g bus.AccountGrant) bus.User {
+func withDirectGrant(u record.User, g record.AccountGrant) record.User {
 	return withSortedGrants(u, append(withoutDirectGrant(u, g.Account).AccountGrants(), g))
 }
 
-func withoutDirectGrant(u bus.User, account bus.AppAccount) bus.User {
-	isDirect := func(g bus.AccountGrant) bool { return g.Account == account && !g.IsByGroup() }
+func withoutDirectGrant(u record.User, account bus.AppAccount) record.User {
+	isDirect := func(g record.AccountGrant) bool { return g.Account == account && !g.IsByGroup() }
 	return u.WithAccountGrants(slices.DeleteFunc(slices.Clone(u.AccountGrants()), isDirect))
 }
 
-func withoutGroups(u bus.User) bus.User {
-	return u.WithAccountGrants(slices.DeleteFunc(slices.Clone(u.AccountGrants()), bus.AccountGrant.IsByGroup))
+func withoutGroups(u record.User) record.User {
+	return u.WithAccountGrants(slices.DeleteFunc(slices.Clone(u.AccountGrants()), record.AccountGrant.IsByGroup))
 }
 
-func withSortedGrants(u bus.User, grants []bus.AccountGrant) bus.User {
-	slices.SortStableFunc(grants, func(a, b bus.AccountGrant) int {
+func withSortedGrants(u record.User, grants []record.AccountGrant) record.User {
+	slices.SortStableFunc(grants, func(a, b record.AccountGrant) int {
 		return cmp.Or(cmp.Compare(a.Account, b.Account), cmp.Compare(a.GrantedBy, b.GrantedBy))
 	})
 	return u.WithAccountGrants(grants)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // This file builds the error message for a grant that the guard rejects, and the flags of suggested grant commands.
@@ -38,7 +39,7 @@ func unrequestedGainError(username bus.Handle, grants grantState, scope requestS
 // SuggestedFlags returns the flags of "unibusctl account grant" to suggest for a user who has no access to account. They
 // repeat the user's former restrictions. If the user had none, they give read-only access, so that nobody gets full
 // access by copying a hint.
-func (c Change) SuggestedFlags(u bus.User, account bus.AppAccount) []string {
+func (c Change) SuggestedFlags(u record.User, account bus.AppAccount) []string {
 	grants := c.grantsOf(u, account)
 	former := grants.baseline
 	if former == nil {
@@ -47,7 +48,7 @@ func (c Change) SuggestedFlags(u bus.User, account bus.AppAccount) []string {
 
 	flags := []string{"--read-only"}
 	if former.Mode != bus.AccountFull && !former.LimitsGroup { // LimitsGroup only caps what groups give, so there is nothing to restore
-		flags = grants.flagsFor(bus.AccountGrant{AccountAccess: former.AccountAccess, MaxConnections: former.MaxConnections})
+		flags = grants.flagsFor(record.AccountGrant{AccountAccess: former.AccountAccess, MaxConnections: former.MaxConnections})
 	}
 	if former.ExpiresAt != nil { // the access was temporary, so the admin must choose a new expiry
 		flags = append(flags, "--expires", "TIME")
@@ -56,11 +57,11 @@ func (c Change) SuggestedFlags(u bus.User, account bus.AppAccount) []string {
 }
 
 // GrantFlags returns the flags of "unibusctl account grant" that name g's permissions, connection limit and expiry.
-func GrantFlags(g bus.AccountGrant) []string { return grantState{}.flagsFor(g) }
+func GrantFlags(g record.AccountGrant) []string { return grantState{}.flagsFor(g) }
 
 // flagsFor returns the flags with which "unibusctl account grant" gives a user exactly the grant wanted. s describes
 // the user's existing grants, which matter because the command keeps any setting that has no flag.
-func (s grantState) flagsFor(wanted bus.AccountGrant) []string {
+func (s grantState) flagsFor(wanted record.AccountGrant) []string {
 	var flags []string
 	add := func(flag string, values ...string) {
 		for _, value := range values {
@@ -104,7 +105,7 @@ func (s grantState) flagsFor(wanted bus.AccountGrant) []string {
 
 	// Set the connection limit. If wanted has none, clear any limit that could be inherited from the user's last direct
 	// grant, or from the grants scheduled to follow that one.
-	isLimited := func(grant bus.AccountGrant) bool { return grant.MaxConnections != 0 }
+	isLimited := func(grant record.AccountGrant) bool { return grant.MaxConnections != 0 }
 	switch {
 	case isLimited(wanted):
 		add("max-connections", strconv.Itoa(int(wanted.MaxConnections)))

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // CheckRename returns an error if renaming a single sign-on user would give them more access in an application account.
@@ -12,7 +13,7 @@ import (
 //
 // For example, a group allows "users.{handle}.>", and an admin has denied bob "users.bob.admin". After a rename to rob,
 // the group's subjects follow the new name but the admin's rule doesn't, so "users.rob.admin" is allowed.
-func (c Change) CheckRename(old, renamed bus.User) error {
+func (c Change) CheckRename(old, renamed record.User) error {
 	if !renamed.Kind().UsesSSO() {
 		return nil
 	}

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/natsperm"
 )
 
 // This file applies the permissions that a command specifies to those that a user already has.
@@ -107,5 +108,5 @@ func without(patterns []string, unwanted string) []string {
 // The two can differ because presets, responses and an inbox count as part of an allow list, so limits that specify one
 // of them exclude the others. Such limits have to state the complete permissions.
 func removesUnmentioned(limits, wanted bus.AccountRights) bool {
-	return wanted.IsExtended() && !limits.Includes(wanted)
+	return wanted.IsExtended() && !natsperm.Includes(limits, wanted)
 }

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/natsperm"
+	"unibus.internal/internal/control/record"
 )
 
 func presets(names ...bus.Preset) bus.AccountRights {
@@ -24,7 +26,7 @@ func privateInbox() bus.AccountRights {
 	return bus.AccountRights{Mode: bus.AccountPatterns, Inbox: bus.PrivateInbox}
 }
 
-func mustGrant(t *testing.T, c Change, u bus.User, asked bus.GrantChange) bus.User {
+func mustGrant(t *testing.T, c Change, u record.User, asked bus.GrantChange) record.User {
 	t.Helper()
 	next, err := c.Grant(u, "shop", asked)
 	if err != nil {
@@ -44,9 +46,9 @@ func TestAmendExtendedRights(t *testing.T) {
 
 		"preset call:a, deny subscribe $JS.> $KV.> $O.>, " + bus.DefaultInboxTerm: {{Mode: bus.AccountSubscribeOnly}, presets("call:a")},
 	} {
-		c, u := New("admin", time.Now()), bus.User{Handle: "bob"}
+		c, u := New("admin", time.Now()), record.User{Handle: "bob"}
 		for _, named := range steps {
-			u = mustGrant(t, c, u, bus.ChangeRights(&named, false))
+			u = mustGrant(t, c, u, record.ChangeRights(&named, false))
 		}
 		if got, _ := u.GrantFor("shop", c.At); got.String() != want || got.Validate() != nil {
 			t.Errorf("got %s, want %s", got.AccountRights, want)
@@ -59,7 +61,7 @@ func TestGroupsAndInvitesFillInTheHandle(t *testing.T) {
 	rights.Presets, rights.Inbox = []bus.Preset{"write-bucket:home-{handle}"}, bus.PrivateInbox
 	given := []bus.AccountAccess{{Account: "shop", AccountRights: rights}}
 	c := New("admin", time.Now())
-	for _, u := range []bus.User{c.SetGroupGrants(bus.User{Handle: "bob"}, given), c.GrantToHost(bus.User{Handle: "bob"}, given, bus.User{})} {
+	for _, u := range []record.User{c.SetGroupGrants(record.User{Handle: "bob"}, given), c.GrantToHost(record.User{Handle: "bob"}, given, record.User{})} {
 		if got, _ := u.GrantFor("shop", c.At); got.String() != "preset write-bucket:home-bob, allow publish status.bob, private inbox _INBOX.bob" {
 			t.Errorf("bob has %s", got.AccountRights)
 		}
@@ -88,10 +90,10 @@ func TestExtendedRightsKeepTheRules(t *testing.T) {
 	expiry := c.At.Add(time.Hour)
 	for range 2000 {
 		group := amendRights(amendRights(pick(), pick()), pick())
-		u := c.SetGroupGrants(bus.User{Handle: "bob", Account: &bus.Account{}}, []bus.AccountAccess{{Account: "shop", AccountRights: group}})
+		u := c.SetGroupGrants(record.User{Handle: "bob", Account: &bus.Account{}}, []bus.AccountAccess{{Account: "shop", AccountRights: group}})
 		for range 3 {
 			named := pick()
-			asked := bus.ChangeRights(&named, false)
+			asked := record.ChangeRights(&named, false)
 			if random.IntN(4) == 0 {
 				asked.Expires, asked.ExpiresAt, asked.Temporary = true, &expiry, true
 			}
@@ -107,7 +109,7 @@ func TestExtendedRightsKeepTheRules(t *testing.T) {
 				t.Fatalf("group %s: %s with %s gives %s, want %s", group, before.AccountRights, named, after.AccountRights, wanted)
 			case staysInGroup != after.IsByGroup():
 				t.Fatalf("group %s: %s with %s ends with the group: %t", group, before.AccountRights, named, after.IsByGroup())
-			case after.ExpiresAt != nil && hasAccessLater && !hadLater.Includes(hasLater.AccountRights):
+			case after.ExpiresAt != nil && hasAccessLater && !natsperm.Includes(hadLater.AccountAccess.AccountRights, hasLater.AccountRights):
 				t.Fatalf("group %s: %s widens %s to %s at the expiry", group, named, hadLater.AccountRights, hasLater.AccountRights)
 			}
 		}

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // GrantWidening says whether one record of a user gives more in an account than another, at any time.
@@ -15,7 +16,7 @@ type GrantWidening struct {
 // CompareGrants compares two versions of a user's record. It reports whether next gives more access to account than old
 // does at any time from now on, and until when. Access that the user would keep after leaving their single sign-on
 // groups counts as more, if old tied it to those groups.
-func CompareGrants(old, next bus.User, account bus.AppAccount, now time.Time) (gain GrantWidening) {
+func CompareGrants(old, next record.User, account bus.AppAccount, now time.Time) (gain GrantWidening) {
 	// Find the period of wider access that ends last. A nil end means never.
 	for _, p := range comparePeriods(old, next, account, now) {
 		if p.givesMore() && (!gain.Widens || isLater(p.until, gain.Until)) {
@@ -28,9 +29,9 @@ func CompareGrants(old, next bus.User, account bus.AppAccount, now time.Time) (g
 // A comparedPeriod is a span of time in which the newer of two records gives access, and neither record's access
 // changes.
 type comparedPeriod struct {
-	newPeriod  bus.GrantPeriod   // the newer record's access; From is the start of the span
-	oldPeriods []bus.GrantPeriod // the older record's periods, from the start of the span on
-	until      *time.Time        // the end of the span; nil means never
+	newPeriod  record.GrantPeriod   // the newer record's access; From is the start of the span
+	oldPeriods []record.GrantPeriod // the older record's periods, from the start of the span on
+	until      *time.Time           // the end of the span; nil means never
 
 	assumesGroupsLeft bool // describes what the user has if they leave their single sign-on groups
 }
@@ -52,7 +53,7 @@ func (p comparedPeriod) givesMore() bool {
 //
 // All this is done twice: for the records as they are, and as if the user had left their single sign-on groups.
 // Throughout, a nil time means never, and is later than any other time.
-func comparePeriods(old, next bus.User, account bus.AppAccount, now time.Time, splits ...*time.Time) (compared []comparedPeriod) {
+func comparePeriods(old, next record.User, account bus.AppAccount, now time.Time, splits ...*time.Time) (compared []comparedPeriod) {
 	for _, assumesGroupsLeft := range []bool{false, true} {
 		if assumesGroupsLeft {
 			old, next = withoutGroups(old), withoutGroups(next)

@@ -4,6 +4,8 @@ import (
 	"cmp"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/natsperm"
+	"unibus.internal/internal/control/record"
 )
 
 // This file has the transitions that an admin requests with a bus.GrantChange.
@@ -11,7 +13,7 @@ import (
 // Grant carries out an admin's request to give u access to an application account, or to change that access. It returns
 // u with the requested permissions, connection limit and expiry, or u itself if nothing changes. It returns an error if
 // the user would gain anything that wasn't requested.
-func (c Change) Grant(u bus.User, account bus.AppAccount, request bus.GrantChange) (bus.User, error) {
+func (c Change) Grant(u record.User, account bus.AppAccount, request bus.GrantChange) (record.User, error) {
 	grants := c.grantsOf(u, account)
 
 	// Temporary means "until the expiry, then back to the previous grant". Ignore that flag if there is no expiry.
@@ -48,7 +50,7 @@ func (s grantState) withUsername(request bus.GrantChange, username bus.Handle) b
 //   - Otherwise a direct grant, which doesn't depend on any group.
 //
 // The caller must check that the result gives no more than was requested.
-func (c Change) applyGrant(u bus.User, s grantState, request bus.GrantChange) bus.User {
+func (c Change) applyGrant(u record.User, s grantState, request bus.GrantChange) record.User {
 	// Work out the access that u should have: their current access (or else their former access, or full access), with
 	// request applied.
 	next := c.applyRequest(s.startingGrant(), request)
@@ -76,7 +78,7 @@ func (c Change) applyGrant(u bus.User, s grantState, request bus.GrantChange) bu
 //
 // A limit has the form of a grant with LimitsGroup set. It holds only what admins have specified, such as "deny
 // orders.eu.>", so that everything else keeps following the groups.
-func (c Change) storeGroupLimit(u bus.User, s grantState, request bus.GrantChange) bus.User {
+func (c Change) storeGroupLimit(u record.User, s grantState, request bus.GrantChange) record.User {
 	// Apply request to the existing limit, or else to one that allows everything.
 	oldLimit := fullGrant(s.account)
 	if s.validDirect != nil {
@@ -107,8 +109,8 @@ func (c Change) storeGroupLimit(u bus.User, s grantState, request bus.GrantChang
 
 // applyRequest returns a new grant with the permissions, connection limit and expiry that request specifies. Whatever
 // request leaves out is copied from base. The grant records the author and time of c.
-func (c Change) applyRequest(base bus.AccountGrant, request bus.GrantChange) bus.AccountGrant {
-	g := bus.AccountGrant{
+func (c Change) applyRequest(base record.AccountGrant, request bus.GrantChange) record.AccountGrant {
+	g := record.AccountGrant{
 		AccountAccess: base.AccountAccess, ExpiresAt: base.ExpiresAt, MaxConnections: base.MaxConnections, GrantedAt: c.At, GrantedBy: c.By,
 	}
 
@@ -132,7 +134,7 @@ func (c Change) applyRequest(base bus.AccountGrant, request bus.GrantChange) bus
 // withSuccessor decides what happens when next, a user's new grant, expires. It returns next with Afterwards set to the
 // grant that then takes over, if any. The aim is that an expiry never lifts a revocation or a limit. request is the
 // command that produced next, and s holds the user's grants before it.
-func (c Change) withSuccessor(s grantState, next bus.AccountGrant, request bus.GrantChange) bus.AccountGrant {
+func (c Change) withSuccessor(s grantState, next record.AccountGrant, request bus.GrantChange) record.AccountGrant {
 	if next.ExpiresAt == nil {
 		return next
 	}
@@ -168,7 +170,7 @@ func (c Change) withSuccessor(s grantState, next bus.AccountGrant, request bus.G
 // read-only and next is an exception of full access until Friday, read-only access returns on Friday.
 //
 // old may also be a limit (LimitsGroup), which gives nothing itself and only caps what single sign-on groups give.
-func (s grantState) remainderOf(old *bus.AccountGrant, next bus.AccountGrant, isException bool) *bus.AccountGrant {
+func (s grantState) remainderOf(old *record.AccountGrant, next record.AccountGrant, isException bool) *record.AccountGrant {
 	// A grant that has simply run out is dropped. One that was revoked stays, so that the revocation applies again.
 	if hasLapsed(old) {
 		return nil
@@ -203,7 +205,7 @@ func (s grantState) remainderOf(old *bus.AccountGrant, next bus.AccountGrant, is
 //
 // successor is the grant that takes over at the expiry, or nil if only the user's single sign-on groups would decide
 // from then on. limitLaterGrants returns a narrowed replacement for it, or nil if none is needed.
-func (c Change) limitLaterGrants(s grantState, successor *bus.AccountGrant, request bus.GrantChange) *bus.AccountGrant {
+func (c Change) limitLaterGrants(s grantState, successor *record.AccountGrant, request bus.GrantChange) *record.AccountGrant {
 	// A successor that is marked as ended only records the user's former permissions. If the user has a group, that
 	// group would decide after the expiry. So start from an empty limit: a grant that gives nothing itself, and lets
 	// through all that the groups give.
@@ -239,7 +241,7 @@ func (c Change) limitLaterGrants(s grantState, successor *bus.AccountGrant, requ
 	// Otherwise narrow the successor's permissions and connection limit. If it expires too, do the same for what
 	// follows it.
 	narrowed := *successor
-	narrowed.AccountRights = successor.Intersect(restrictions.AccountRights)
+	narrowed.AccountRights = natsperm.Intersect(successor.AccountAccess.AccountRights, restrictions.AccountRights)
 	if !restrictions.MaxConnections.Includes(successor.MaxConnections) {
 		narrowed.MaxConnections = restrictions.MaxConnections
 	}
@@ -251,7 +253,7 @@ func (c Change) limitLaterGrants(s grantState, successor *bus.AccountGrant, requ
 
 // RevokeGrant manually revokes a user's access to an application account, so that no single sign-on group or invite
 // gives it again. u must have a grant for the account, which may have ended.
-func (c Change) RevokeGrant(u bus.User, account bus.AppAccount) bus.User {
+func (c Change) RevokeGrant(u record.User, account bus.AppAccount) record.User {
 	s := c.grantsOf(u, account)
 	if s.revokedBy != "" && s.lastDirect.EndedAt != nil {
 		return u // already revoked

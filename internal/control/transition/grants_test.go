@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/natsperm"
 )
 
 // Patterns change the lists that they name, and a deny pattern never widens a grant.
@@ -18,7 +19,7 @@ func TestAmendRights(t *testing.T) {
 	for _, have := range []bus.AccountRights{{Mode: bus.AccountFull}, subscribeOnly, rights(orders, orders)} {
 		for _, named := range []bus.AccountRights{rights(denyHR, patterns{}), rights(patterns{}, denyHR)} {
 			got := amendRights(have, named)
-			if !have.Includes(got) || !named.Includes(got) || !got.Equal(amendRights(got, named)) {
+			if !natsperm.Includes(have, got) || !natsperm.Includes(named, got) || !got.Equal(amendRights(got, named)) {
 				t.Errorf("%s with %s gives %s", have, named, got)
 			}
 		}

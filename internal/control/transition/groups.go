@@ -1,14 +1,17 @@
 package transition
 
-import "unibus.internal/bus"
+import (
+	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
+)
 
 // IsByGroup reports whether m is a present membership whose permanent role follows the user's single sign-on groups.
-func IsByGroup(m bus.Membership) bool { return m.Status == bus.Present && m.AddedBy == bus.SSOActor }
+func IsByGroup(m record.Membership) bool { return m.Status == bus.Present && m.AddedBy == bus.SSOActor }
 
 // FollowGroups brings the room membership m in line with the user's single sign-on groups. role is what the groups
 // grant, or empty if they grant nothing. Manual decisions take precedence over the groups. isChanged is false if m
 // stays as it is. c.By must be bus.SSOActor.
-func (c Change) FollowGroups(m bus.Membership, role bus.RoomRole) (next bus.Membership, isChanged bool) {
+func (c Change) FollowGroups(m record.Membership, role bus.RoomRole) (next record.Membership, isChanged bool) {
 	if m.Topics != nil && role == bus.Owner { // an owner can't be limited to topics, and a group never lifts limits
 		role = bus.Writer
 	}

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // This file has the transitions with which a membership begins and ends.
@@ -22,10 +23,10 @@ func New(by string, now time.Time) Change {
 // Add returns the record of a user who becomes a member of a room, with role. The membership lasts until the given
 // time, or permanently if until is nil. former is the user's previous record for the room, and has an empty Status if
 // there was none. Its topic limits and some history are carried over.
-func (c Change) Add(former bus.Membership, role bus.RoomRole, until *time.Time) bus.Membership {
+func (c Change) Add(former record.Membership, role bus.RoomRole, until *time.Time) record.Membership {
 	former = c.fitTopics(former, role) // drop the topics for publishing if role may not publish
-	m := bus.Membership{
-		V: bus.MembershipVersion, Room: former.Room, User: former.User,
+	m := record.Membership{
+		V: record.MembershipVersion, Room: former.Room, User: former.User,
 		Role: role, Status: bus.Present, ExpiresAt: until,
 		AddedAt: c.At, AddedBy: c.By,
 		// The time of the user's last approved access request. Without it, that old request would show up as pending
@@ -59,7 +60,7 @@ func (c Change) Add(former bus.Membership, role bus.RoomRole, until *time.Time) 
 //
 // invitedAt is normally the current time. An invitation is void if the inviter's permissions changed after it, so the
 // caller passes a later time if a node with a fast clock has dated such a change in the future.
-func (c Change) Invite(former bus.Membership, role bus.RoomRole, until *time.Time, invitedAt time.Time) bus.Membership {
+func (c Change) Invite(former record.Membership, role bus.RoomRole, until *time.Time, invitedAt time.Time) record.Membership {
 	m := c.Add(former, role, until)
 	m.Status = bus.Invited
 	m.AddedAt = invitedAt
@@ -72,7 +73,7 @@ func (c Change) Invite(former bus.Membership, role bus.RoomRole, until *time.Tim
 }
 
 // Accept turns an invitation into a membership.
-func (c Change) Accept(m bus.Membership) bus.Membership {
+func (c Change) Accept(m record.Membership) record.Membership {
 	m.Status = bus.Present
 	m.AddedAt = c.At
 	m.RemovedAt = nil
@@ -86,14 +87,14 @@ func (c Change) Accept(m bus.Membership) bus.Membership {
 }
 
 // Decline ends an invitation, whether its user declines it or an owner withdraws it.
-func (Change) Decline(m bus.Membership) bus.Membership {
+func (Change) Decline(m record.Membership) record.Membership {
 	m.Status = bus.Declined
 	return m
 }
 
 // Remove ends a membership manually. It records who did so in RemovedBy, so that no single sign-on group or reusable
 // invite adds the user again. It also applies to a membership that has already ended in another way.
-func (c Change) Remove(m bus.Membership) bus.Membership {
+func (c Change) Remove(m record.Membership) record.Membership {
 	if m.Status != bus.Removed {
 		m = c.markRemoved(m)
 	}
@@ -103,14 +104,14 @@ func (c Change) Remove(m bus.Membership) bus.Membership {
 
 // Retire ends the membership of a key that is being replaced. The record shows the permanent role, if there was one,
 // because a rebuilt host gets no more than that.
-func (c Change) Retire(m bus.Membership) bus.Membership {
+func (c Change) Retire(m record.Membership) record.Membership {
 	if m.Afterwards != "" {
 		m.Role = m.Afterwards
 	}
 	return c.markRemoved(m)
 }
 
-func (c Change) markRemoved(m bus.Membership) bus.Membership {
+func (c Change) markRemoved(m record.Membership) record.Membership {
 	m.Status = bus.Removed
 	m.RemovedAt = &c.At
 	m.ExpiresAt = nil

@@ -1,10 +1,13 @@
 package transition
 
-import "unibus.internal/bus"
+import (
+	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
+)
 
 // SetTopics returns membership m limited to topics, or without limits if topics is nil. If the membership has ended,
 // these are the limits that apply when the user is next added or invited.
-func (c Change) SetTopics(m bus.Membership, topics *bus.TopicPermissions) bus.Membership {
+func (c Change) SetTopics(m record.Membership, topics *bus.TopicPermissions) record.Membership {
 	if m.Topics.Equal(topics) {
 		return m
 	}
@@ -16,7 +19,7 @@ func (c Change) SetTopics(m bus.Membership, topics *bus.TopicPermissions) bus.Me
 }
 
 // fitTopics removes the patterns for publishing from a limited membership if role may not publish.
-func (c Change) fitTopics(m bus.Membership, role bus.RoomRole) bus.Membership {
+func (c Change) fitTopics(m record.Membership, role bus.RoomRole) record.Membership {
 	if m.Topics == nil || role.MayPublish() {
 		return m
 	}

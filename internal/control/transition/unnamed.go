@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/natsperm"
+	"unibus.internal/internal/control/record"
 )
 
 // This file rejects a grant request that gives access without naming it. The guard (grant_guard.go) only makes sure that
@@ -14,27 +16,27 @@ import (
 
 // unnamedAccess is something that a request would give without naming it.
 type unnamedAccess struct {
-	text   string           // follows "the user would"
-	advice string           // how to name it, for those who don't use the command line
-	period *bus.GrantPeriod // that has the unnamed permissions; nil if the access outlasts the user's groups instead
+	text   string              // follows "the user would"
+	advice string              // how to name it, for those who don't use the command line
+	period *record.GrantPeriod // that has the unnamed permissions; nil if the access outlasts the user's groups instead
 }
 
 // GrantNamed is like [Change.Grant], but also rejects a request that gives access which it doesn't name. The error's
 // hint has a command for each thing that the admin may have meant.
-func (c Change) GrantNamed(u bus.User, account bus.AppAccount, request bus.GrantChange) (bus.User, error) {
+func (c Change) GrantNamed(u record.User, account bus.AppAccount, request bus.GrantChange) (record.User, error) {
 	return c.grantOrSuggest(u, account, request, func(a alternative) string { return a.commands(u.Handle, account) })
 }
 
 // GrantNamedToNewUser is like [Change.GrantNamed], for a user who doesn't exist yet. Several commands add users, so the
 // error's hint has only their permission flags. username may be [bus.HandlePlaceholder].
-func (c Change) GrantNamedToNewUser(username bus.Handle, account bus.AppAccount, request bus.GrantChange) (bus.User, error) {
-	return c.grantOrSuggest(bus.User{Handle: username}, account, request, func(a alternative) string {
+func (c Change) GrantNamedToNewUser(username bus.Handle, account bus.AppAccount, request bus.GrantChange) (record.User, error) {
+	return c.grantOrSuggest(record.User{Handle: username}, account, request, func(a alternative) string {
 		return bus.Command("use the flags %s", a.flags())
 	})
 }
 
 // grantOrSuggest applies request to u, or returns an error whose hint lists the alternatives as worded by describe.
-func (c Change) grantOrSuggest(u bus.User, account bus.AppAccount, request bus.GrantChange, describe func(alternative) string) (bus.User, error) {
+func (c Change) grantOrSuggest(u record.User, account bus.AppAccount, request bus.GrantChange, describe func(alternative) string) (record.User, error) {
 	next, unnamed, err := c.tryGrant(u, account, request)
 	if err != nil || unnamed == nil {
 		return next, err
@@ -50,7 +52,7 @@ func (c Change) grantOrSuggest(u bus.User, account bus.AppAccount, request bus.G
 }
 
 // tryGrant returns u with request applied, and the first access that this gives without naming it, or nil.
-func (c Change) tryGrant(u bus.User, account bus.AppAccount, request bus.GrantChange) (bus.User, *unnamedAccess, error) {
+func (c Change) tryGrant(u record.User, account bus.AppAccount, request bus.GrantChange) (record.User, *unnamedAccess, error) {
 	toStore := request
 	if !keepsRights(request) {
 		toStore.Rights = new(request.Rights.WithImplicitAllowAll())
@@ -83,7 +85,7 @@ func (c Change) tryGrant(u bus.User, account bus.AppAccount, request bus.GrantCh
 
 // findUnnamedRights returns the first permission that next gives, now or later, and that comes from neither old nor
 // request. It returns nil if there is none. grants describes old.
-func (c Change) findUnnamedRights(old, next bus.User, grants grantState, request bus.GrantChange) *unnamedAccess {
+func (c Change) findUnnamedRights(old, next record.User, grants grantState, request bus.GrantChange) *unnamedAccess {
 	named := grants.namedRights(request)
 
 	for _, span := range comparePeriods(old, next, grants.account, c.At, request.ExpiresAt) {
@@ -160,7 +162,7 @@ func (s grantState) namedRights(request bus.GrantChange) []bus.AccountRights {
 
 	// A new expiry asks to prolong the permissions that the user has now, unless the request lists narrower ones.
 	if request.Expires && s.effective != nil {
-		if keepsRights(request) || isNamedMode(*request.Rights) || request.Rights.Includes(s.effective.AccountRights) {
+		if keepsRights(request) || isNamedMode(*request.Rights) || natsperm.Includes(*request.Rights, s.effective.AccountRights) {
 			named = append(named, s.effective.AccountRights)
 		}
 	}

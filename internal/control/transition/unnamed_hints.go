@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // This file works out what an admin may have meant by a grant request that gives unnamed access. Each guess is tried on
@@ -31,7 +32,7 @@ type alternative struct {
 
 // alternatives returns the acceptable requests that an admin may have meant by request, the narrowest first. u is the
 // user's record, and unnamed is what request would give.
-func (c Change) alternatives(u bus.User, account bus.AppAccount, request bus.GrantChange, unnamed unnamedAccess) (accepted []alternative) {
+func (c Change) alternatives(u record.User, account bus.AppAccount, request bus.GrantChange, unnamed unnamedAccess) (accepted []alternative) {
 	guesses := c.guessAlternatives(c.grantsOf(u, account), request, unnamed)
 	for _, guess := range guesses {
 		isListed := slices.ContainsFunc(accepted, func(a alternative) bool { return a.purpose == guess.purpose })
@@ -111,7 +112,7 @@ func (c Change) guessAlternatives(s grantState, request bus.GrantChange, unnamed
 
 // guessAfterExpiry returns the alternatives to request, whose expiry would make the grant later follow the current one
 // sooner than planned.
-func guessAfterExpiry(current bus.AccountGrant, request bus.GrantChange, later bus.AccountGrant) []alternative {
+func guessAfterExpiry(current record.AccountGrant, request bus.GrantChange, later record.AccountGrant) []alternative {
 	if keepsRights(request) {
 		rights := current.AccountRights
 		if request.Rights != nil {
@@ -149,7 +150,7 @@ func (c Change) withOwnExpiry(a alternative) []alternative {
 }
 
 // accepts reports whether the commands of a would succeed for u.
-func (c Change) accepts(u bus.User, account bus.AppAccount, a alternative) bool {
+func (c Change) accepts(u record.User, account bus.AppAccount, a alternative) bool {
 	requests := []bus.GrantChange{a.request}
 	if a.grantsFirst != nil {
 		requests = []bus.GrantChange{*a.grantsFirst, a.request}
@@ -224,7 +225,7 @@ func permissionFlags(request bus.GrantChange) []string {
 		rights = rights.WithImplicitAllowAll() // --full stands for those patterns
 	}
 
-	flags := slices.DeleteFunc(GrantFlags(bus.AccountGrant{AccountRights: rights}), func(flag string) bool { return flag == "--full" })
+	flags := slices.DeleteFunc(GrantFlags(record.AccountGrant{AccountRights: rights}), func(flag string) bool { return flag == "--full" })
 	if request.Replace || (!isAmendment(request) && !isNamedMode(rights)) {
 		return append([]string{"--full"}, flags...)
 	}

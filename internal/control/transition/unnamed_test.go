@@ -6,13 +6,15 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/natsperm"
+	"unibus.internal/internal/control/record"
 )
 
 // A grant request is rejected exactly if it gives access without naming it, and the hint then offers a way to name it.
 func TestGrantNamed(t *testing.T) {
 	c := inHours(0)
-	nobody := bus.User{Handle: "bob"}
-	with := func(request bus.GrantChange) bus.User { return mustGrant(t, c, nobody, request) }
+	nobody := record.User{Handle: "bob"}
+	with := func(request bus.GrantChange) record.User { return mustGrant(t, c, nobody, request) }
 	maySubscribe := func(allow, deny []string) bus.AccountRights {
 		return bus.AccountRights{Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Allow: allow, Deny: deny}}
 	}
@@ -23,7 +25,7 @@ func TestGrantNamed(t *testing.T) {
 	orders := []string{"orders.>"}
 	onlyPublishes := mayPublish(orders, nil)
 	onlyPublishes.Subscribe.Deny = []string{">"}
-	readOnly := bus.ChangeRights(new(bus.ReadOnlyRights()), true /* replace */)
+	readOnly := record.ChangeRights(new(bus.ReadOnlyRights()), true /* replace */)
 	readsOrders, _ := bus.ReadOnlyRightsWith(maySubscribe(orders, nil))
 	twoConnections := bus.GrantChange{MaxConnections: new(bus.ConnectionLimit(2))}
 	hidesStream := amending(mayPublish(nil, []string{"$JS.API.STREAM.MSG.GET.HR"}))
@@ -32,7 +34,7 @@ func TestGrantNamed(t *testing.T) {
 	const outlasts = "keep access after leaving their single sign-on group"
 
 	for name, tt := range map[string]struct {
-		user    bus.User
+		user    record.User
 		request bus.GrantChange
 		want    string
 	}{
@@ -69,7 +71,7 @@ func TestGrantNamed(t *testing.T) {
 		"limit on a grant":         {with(bus.GrantChange{}), twoConnections, ""},
 		"deny rule on a grant":     {with(bus.GrantChange{}), amending(mayPublish(nil, orders)), ""},
 		"full to read-only":        {with(bus.GrantChange{}), readOnly, ""},
-		"read-only, with subjects": {with(readOnly), bus.ChangeRights(&readsOrders, true /* replace */), ""},
+		"read-only, with subjects": {with(readOnly), record.ChangeRights(&readsOrders, true /* replace */), ""},
 		"longer read-only access":  {with(untilHour(1, bus.ReadOnlyRights())), untilHour(2, bus.ReadOnlyRights()), ""},
 		"a later expiry":           {with(untilHour(1, onlyPublishes)), expiresAt(2), ""},
 		"a named promotion":        {with(amending(onlyPublishes)), untilHour(1, fullRights), ""},
@@ -123,10 +125,10 @@ func TestQueueGroupsKeepLaterPermissions(t *testing.T) {
 	c := inHours(0)
 	onlyNews := mayPublish(nil, []string{">"})
 	onlyNews.Subscribe.Allow = []string{"news"}
-	u := mustGrant(t, c, mustGrant(t, c, bus.User{Handle: "bob"}, amending(onlyNews)), untilHour(1, bus.SubscribeOnlyRights()))
+	u := mustGrant(t, c, mustGrant(t, c, record.User{Handle: "bob"}, amending(onlyNews)), untilHour(1, bus.SubscribeOnlyRights()))
 
 	u, err := c.GrantNamed(u, "shop", bus.GrantChange{Rights: new(subscribeOnly.WithSharedAccessNamed())})
-	if later, _ := u.GrantFor("shop", inHours(2).At); err != nil || !onlyNews.Includes(later.AccountRights) {
+	if later, _ := u.GrantFor("shop", inHours(2).At); err != nil || !natsperm.Includes(onlyNews, later.AccountRights) {
 		t.Errorf("got %v, and later %v", err, later)
 	}
 }
@@ -136,7 +138,7 @@ func TestUnnamedAccessHints(t *testing.T) {
 	c := inHours(0)
 	twoConnections := bus.GrantChange{MaxConnections: new(bus.ConnectionLimit(2))}
 
-	_, limitErr := c.GrantNamed(bus.User{Handle: "bob"}, "shop", twoConnections)
+	_, limitErr := c.GrantNamed(record.User{Handle: "bob"}, "shop", twoConnections)
 	_, newUserErr := c.GrantNamedToNewUser("bob", "shop", amending(mayPublish([]string{"orders.>"}, nil)))
 	_, noPublishingErr := c.GrantNamedToNewUser("bob", "shop", amending(mayPublish(nil, []string{">"})))
 	_, noSubscribingErr := c.GrantNamedToNewUser("bob", "shop", amending(bus.AccountRights{
@@ -160,10 +162,12 @@ func TestUnnamedAccessHints(t *testing.T) {
 // The suggested flags repeat a user's former restrictions, and otherwise give read-only access.
 func TestSuggestedFlags(t *testing.T) {
 	c := inHours(0)
-	nobody := bus.User{Handle: "bob"}
-	revoked := func(request bus.GrantChange) bus.User { return c.RevokeGrant(mustGrant(t, c, nobody, request), "shop") }
+	nobody := record.User{Handle: "bob"}
+	revoked := func(request bus.GrantChange) record.User {
+		return c.RevokeGrant(mustGrant(t, c, nobody, request), "shop")
+	}
 
-	for want, users := range map[string][]bus.User{
+	for want, users := range map[string][]record.User{
 		"--read-only":                    {nobody, revoked(bus.GrantChange{}), revoked(bus.GrantChange{Rights: new(bus.ReadOnlyRights())})},
 		"--subscribe-only":               {revoked(amending(subscribeOnly))},
 		"--full --preset publish:orders": {revoked(amending(presets("publish:orders")))},

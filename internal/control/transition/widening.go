@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // Widening says in which ways one membership gives more than another. The zero value means in none.
@@ -16,9 +17,9 @@ type Widening struct {
 
 // Compare reports in which ways the membership next gives more than old. If old is an invitation or has ended, it
 // counts as giving nothing. If next is an invitation, it counts as accepted.
-func Compare(old, next bus.Membership) Widening {
+func Compare(old, next record.Membership) Widening {
 	if old.Status != bus.Present {
-		old = bus.Membership{Topics: old.Topics}
+		old = record.Membership{Topics: old.Topics}
 	}
 	return Widening{
 		PermanentRole: next.PermanentRole().Rank() > old.PermanentRole().Rank(),
@@ -30,7 +31,7 @@ func Compare(old, next bus.Membership) Widening {
 
 // coversTemporaryRole reports whether the membership old already gives at least the temporary role of next, for at
 // least as long. next must have an expiry.
-func coversTemporaryRole(old, next bus.Membership) bool {
+func coversTemporaryRole(old, next record.Membership) bool {
 	if old.PermanentRole().Rank() >= next.Role.Rank() {
 		return true
 	}
@@ -43,7 +44,7 @@ func coversTemporaryRole(old, next bus.Membership) bool {
 }
 
 // Until returns when the access that next has gained expires, or nil if it doesn't.
-func (w Widening) Until(next bus.Membership) *time.Time {
+func (w Widening) Until(next record.Membership) *time.Time {
 	topicsStay := w.Topics && next.PermanentRole() != ""
 	if w.PermanentRole || w.LeavesGroup || topicsStay {
 		return nil

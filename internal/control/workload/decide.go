@@ -14,6 +14,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // The reasons for rejecting a token. They are used as metric labels, and appear in the audit log.
@@ -50,7 +51,7 @@ type Verdict struct {
 
 	// Machine and Workload are the user and workload login that the token's audience selects. Unless IsFromOwner is
 	// set, anyone could have chosen that audience.
-	Machine  bus.User
+	Machine  record.User
 	Workload bus.WorkloadLogin
 
 	// IsFromOwner is set if the issuer signed the token for the repository, project or subject that the login's rule
@@ -210,9 +211,9 @@ func describeDifference(want bus.Claim, got any) string {
 // checkTimes returns v with a rejection reason if the token's lifetime is too long, or if it has expired or isn't valid
 // yet.
 func (v Verdict) checkTimes(t token, now time.Time) Verdict {
-	latestValidStart := now.Add(bus.IssuerClockTolerance)
+	latestValidStart := now.Add(record.IssuerClockTolerance)
 	switch lifetime := t.expiresAt.Sub(t.issuedAt); {
-	case lifetime > bus.MaxWorkloadTokenLifetime:
+	case lifetime > record.MaxWorkloadTokenLifetime:
 		return v.fail(Lifetime, "the token lasts %s, and may last at most 24h", bus.BriefDuration(lifetime))
 	case !now.Before(t.expiresAt):
 		return v.fail(Expired, "the token expired at %s", formatTime(t.expiresAt))

@@ -18,7 +18,9 @@ import (
 	"github.com/go-jose/go-jose/v4"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/account/connreport"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -48,7 +50,7 @@ var (
 // site has an issuer, and a machine with one workload login.
 type site struct {
 	issuer  bus.Issuer
-	machine bus.User
+	machine record.User
 	login   bus.WorkloadLogin
 }
 
@@ -56,14 +58,14 @@ func newSite(claims ...bus.Claim) site {
 	key := func(id, algorithm string, public any) bus.IssuerKey {
 		return bus.IssuerKey{ID: id, Algorithm: algorithm, Public: must(x509.MarshalPKIXPublicKey(public))}
 	}
-	grant := bus.AccountGrant{Account: "shop", Mode: bus.AccountFull}
+	grant := record.AccountGrant{Account: "shop", Mode: bus.AccountFull}
 	return site{
 		issuer: bus.Issuer{V: bus.IssuerVersion, Name: "prod", URL: issuerURL, Keys: []bus.IssuerKey{
 			key("ec", "", ecKey.Public()), key("ed", "", edKey.Public()), key("rsa", "RS256", rsaKey().Public()),
 		}},
-		machine: bus.User{
-			V: bus.UserVersion, Key: bus.RandomPublicKey(), Handle: "billing", Role: bus.Member, Status: bus.Active, Machine: true,
-		}.WithAccountGrants([]bus.AccountGrant{grant}),
+		machine: record.User{
+			V: record.UserVersion, Key: record.RandomPublicKey(), Handle: "billing", Role: bus.Member, Status: bus.Active, Machine: true,
+		}.WithAccountGrants([]record.AccountGrant{grant}),
 		login: bus.WorkloadLogin{
 			ID: "9f86d081884c7d65", Name: "main", Audience: audience, NotBefore: now.Add(-time.Hour),
 			WorkloadRule: bus.WorkloadRule{Issuer: "prod", Account: "shop", Claims: claims},
@@ -193,7 +195,7 @@ func TestExplain(t *testing.T) {
 		if bus.ContainsSecret(string(must(json.Marshal(got)))) {
 			t.Errorf("%s: the result has the token", name)
 		}
-		if words := (bus.ConnectionEvent{Kind: bus.Refusal, Reason: got.Reason}).Explain(); !got.Admitted && words.Advice == "" {
+		if words := connreport.Explain((bus.ConnectionEvent{Kind: bus.Refusal, Reason: got.Reason})); !got.Admitted && words.Advice == "" {
 			t.Errorf("%s: a user's refusals have no words for %s", name, got.Reason)
 		}
 	}
@@ -238,7 +240,7 @@ func TestPlatforms(t *testing.T) {
 
 // A token counts as token or password, and only if there is no other credential.
 func TestTokenInConnect(t *testing.T) {
-	token, key := sign(nil), bus.RandomPublicKey().NKey()
+	token, key := sign(nil), record.RandomPublicKey().NKey()
 	for name, c := range map[string]struct {
 		fields access.ConnectFields
 		counts bool

@@ -12,7 +12,7 @@ import (
 
 	"github.com/go-jose/go-jose/v4"
 
-	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // algorithms lists the accepted signature algorithms. It excludes "none", and the algorithms with a shared secret, for
@@ -34,11 +34,11 @@ type token struct {
 // parseToken decodes a JWT without verifying it. It doesn't pass on the libraries' errors, because those may quote the
 // token.
 func parseToken(text string) (t token, err error) {
-	if len(text) > bus.MaxWorkloadTokenSize {
-		return t, fmt.Errorf("the token has %d bytes, and may have at most %d", len(text), bus.MaxWorkloadTokenSize)
+	if len(text) > record.MaxWorkloadTokenSize {
+		return t, fmt.Errorf("the token has %d bytes, and may have at most %d", len(text), record.MaxWorkloadTokenSize)
 	}
 	t.signed, err = jose.ParseSignedCompact(text, algorithms)
-	if err != nil || !bus.IsWorkloadToken(text) {
+	if err != nil || !record.IsWorkloadToken(text) {
 		return t, errors.New("the text is no JSON Web Token that is signed with RSA, ECDSA or Ed25519")
 	}
 

@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -80,7 +81,7 @@ type seqRange struct {
 func Read(ctx context.Context, nc *nats.Conn, name string, visit func(stream.Message) error) (Comparison, error) {
 	// Reading a chat room's messages is optimized. It may use pull consumers, and fetches the payloads from just one
 	// replica for as long as that one has every message. The other replicas send only headers.
-	readsRoomMessages := visit != nil && strings.HasPrefix(name, bus.RoomStream(""))
+	readsRoomMessages := visit != nil && strings.HasPrefix(name, protocol.RoomStream(""))
 	r := &replicaReader{
 		nc: nc, name: name, onMessage: visit, compareAll: true, mayUsePullConsumers: readsRoomMessages, payloadsFromOneReplica: readsRoomMessages,
 	}

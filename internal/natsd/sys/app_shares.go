@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/account/shareset"
 )
 
 // AppSharesKey is the account list with a server's shares between application accounts. A configuration without
@@ -57,7 +58,7 @@ func sharesOf(servers map[string]map[string]string) (infos []bus.AppShareInfo) {
 	}
 
 	shares := slices.SortedFunc(maps.Keys(nodesByShare), bus.AppShare.Compare)
-	indirect := bus.IndirectShares(shares)
+	indirect := shareset.IndirectShares(shares)
 	for _, s := range shares {
 		missingOn := slices.DeleteFunc(slices.Sorted(maps.Keys(servers)),
 			func(node string) bool { return slices.Contains(nodesByShare[s], node) })

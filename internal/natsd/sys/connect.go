@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/internal/natsd/jsapi"
 )
 
@@ -37,7 +38,7 @@ func Connect(o ConnectOptions) (*nats.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := bus.LoadRootCAs(o.CAFile); err != nil {
+	if _, err := userfile.LoadRootCAs(o.CAFile); err != nil {
 		return nil, err
 	}
 
@@ -46,7 +47,7 @@ func Connect(o ConnectOptions) (*nats.Conn, error) {
 		nats.Name(o.Name),
 		// The client reads the CA file at each connect, so that a service trusts a
 		// new CA without a restart.
-		nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return bus.LoadRootCAs(o.CAFile) }),
+		nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return userfile.LoadRootCAs(o.CAFile) }),
 		nats.CustomInboxPrefix(o.Inbox),
 		nats.IgnoreAuthErrorAbort(),
 		// Buffer nothing while disconnected, so that no write can arrive after its caller got an error.
@@ -84,7 +85,7 @@ func IsLeaderless(nc *nats.Conn, timeout time.Duration) bool {
 // nkeyOption returns a NATS option that authenticates with the nkey seed in file. The seed is read for each signature, and
 // then wiped from memory.
 func nkeyOption(file string) (nats.Option, error) {
-	kp, err := bus.ReadSeed(file)
+	kp, err := userfile.ReadSeed(file)
 	if err != nil {
 		return nil, err
 	}
@@ -100,7 +101,7 @@ func nkeyOption(file string) (nats.Option, error) {
 		if !bus.IsServerNonce(nonce) {
 			return nil, bus.E(bus.Internal, "the server's nonce has no known form")
 		}
-		kp, err := bus.ReadSeed(file)
+		kp, err := userfile.ReadSeed(file)
 		if err != nil {
 			return nil, err
 		}
@@ -111,7 +112,7 @@ func nkeyOption(file string) (nats.Option, error) {
 
 // TLSConfig returns a TLS configuration that trusts only the CAs in caFile. It reads the file once.
 func TLSConfig(caFile string) (*tls.Config, error) {
-	pool, err := bus.LoadRootCAs(caFile)
+	pool, err := userfile.LoadRootCAs(caFile)
 	if err != nil {
 		return nil, err
 	}

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // StoreFault is a problem that a nats-server's health check reports about its own JetStream storage.
@@ -46,7 +47,7 @@ type healthError struct {
 // isOfRoomConsumer reports whether e is about a consumer of a room's stream. Users create and delete those all the time, so
 // one that is briefly missing or electing a leader does not indicate a storage fault.
 func (e healthError) isOfRoomConsumer() bool {
-	return e.Type == "CONSUMER" && strings.HasPrefix(e.Stream, bus.RoomStream(""))
+	return e.Type == "CONSUMER" && strings.HasPrefix(e.Stream, protocol.RoomStream(""))
 }
 
 // isOfApp reports whether e is about an application account. What applications do there says nothing about the server's

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/jsapi"
 )
 
@@ -176,7 +177,7 @@ func (s JszStream) Bytes() uint64 { return uint64(max(0, s.State.Bytes)) }
 //   - A state room replaces the previous message on a subject. It has MaxPerSubject 1.
 //   - A job room deletes each job when it is done. It has the discard policy "new".
 func (s JszStream) isStateOrJobRoom() bool {
-	isRoom := strings.HasPrefix(s.Name, bus.RoomStream(""))
+	isRoom := strings.HasPrefix(s.Name, protocol.RoomStream(""))
 	return isRoom && (s.Config.MaxPerSubject == 1 || s.Config.Discard == "new")
 }
 

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"testing"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 func TestMonitorURL(t *testing.T) {
@@ -71,7 +71,7 @@ func TestStoreFaults(t *testing.T) {
 }
 
 func TestReplicasMarksOnlyStateRooms(t *testing.T) {
-	state, plain := bus.RoomStream("state"), bus.RoomStream("plain")
+	state, plain := protocol.RoomStream("state"), protocol.RoomStream("plain")
 	var j Jsz
 	err := json.Unmarshal([]byte(`{"account_details": [{"name": "SYS"}, {"stream_detail": [
 		{"name": "`+plain+`", "config": {"max_msgs_per_subject": -1}, "state": {"last_seq": 3}},

@@ -12,13 +12,14 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
 // A copy of a room's files is a sequence of records:
 //
 //	<id>.00000000, <id>.00000001, ...   the chunks of one file
-//	<id>.file                           its description, a bus.StoredBlob
+//	<id>.file                           its description, a record.StoredBlob
 //
 // Chunks without a description are not a file: somebody removed it during the copy.
 
@@ -35,7 +36,7 @@ const EndRecordSuffix = "file"
 // during the backup gets none, and is skipped. Any other error stops the backup.
 //
 // Save returns the files that it copied completely. Memory use does not depend on file size.
-func (s *Store) Save(ctx context.Context, roomID bus.RoomID, writeRecord func(stream.Record) error) ([]bus.StoredBlob, error) {
+func (s *Store) Save(ctx context.Context, roomID bus.RoomID, writeRecord func(stream.Record) error) ([]record.StoredBlob, error) {
 	dir, _, err := s.readDirectory(ctx, roomID)
 	if err != nil {
 		return nil, err
@@ -62,7 +63,7 @@ func (s *Store) Save(ctx context.Context, roomID bus.RoomID, writeRecord func(st
 // saveFile reads the file blob from contents, and passes its records to checker and then to writeRecord: the chunks,
 // numbered from 0, and the end record. The errors of those two are marked as abortError, so that a NotFound from
 // writeRecord isn't mistaken for a removed file.
-func saveFile(contents prefetchedFiles, blob bus.StoredBlob, checker *CopyChecker, writeRecord func(stream.Record) error) error {
+func saveFile(contents prefetchedFiles, blob record.StoredBlob, checker *CopyChecker, writeRecord func(stream.Record) error) error {
 	emitted := uint64(0) // the number of records so far
 	emit := func(keySuffix string, value []byte) error {
 		emitted++
@@ -91,7 +92,7 @@ func saveFile(contents prefetchedFiles, blob bus.StoredBlob, checker *CopyChecke
 // CopyChecker validates the records that Store.Save produced for one room, and collects the complete files in Files.
 type CopyChecker struct {
 	Room  bus.RoomID
-	Files []bus.StoredBlob
+	Files []record.StoredBlob
 
 	id        string // ID of the current file
 	nextChunk uint64
@@ -133,11 +134,11 @@ func (c *CopyChecker) Add(r stream.Record) error {
 	}
 
 	// The end record describes the file. Validate it as a directory with one entry, and compare it with the chunks.
-	var blob bus.StoredBlob
+	var blob record.StoredBlob
 	if err := json.Unmarshal(r.Value, &blob); err != nil {
 		return corruptError("the description of the file is unreadable")
 	}
-	dir := bus.BlobDirectory{V: bus.BlobDirectoryVersion, Room: c.Room, Blobs: []bus.StoredBlob{blob}}
+	dir := record.BlobDirectory{V: record.BlobDirectoryVersion, Room: c.Room, Blobs: []record.StoredBlob{blob}}
 	switch err := dir.Validate(); {
 	case err != nil:
 		return corruptError(err.Error())
@@ -159,7 +160,7 @@ func (c *CopyChecker) Add(r stream.Record) error {
 
 // StoredBlobs returns the metadata of a room's files, including the storage IDs, which a backup must preserve. Like List,
 // it reflects every change that completed before the call.
-func (s *Store) StoredBlobs(ctx context.Context, id bus.RoomID) ([]bus.StoredBlob, error) {
+func (s *Store) StoredBlobs(ctx context.Context, id bus.RoomID) ([]record.StoredBlob, error) {
 	d, _, err := s.readDirectory(ctx, id)
 	return d.Blobs, err
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -12,7 +13,7 @@ import (
 // Read reads n bytes of a file, starting at offset, and passes them to emit in order, one piece at a time. emit must not
 // retain a piece. Read prefetches the following pieces. It returns a bus.NotFound error if the file is removed during the
 // read.
-func (s *Store) Read(ctx context.Context, roomID bus.RoomID, blob bus.StoredBlob, offset, n int64, emit func([]byte) error) error {
+func (s *Store) Read(ctx context.Context, roomID bus.RoomID, blob record.StoredBlob, offset, n int64, emit func([]byte) error) error {
 	if n == 0 {
 		return nil
 	}
@@ -80,7 +81,7 @@ func (s *Store) Read(ctx context.Context, roomID bus.RoomID, blob bus.StoredBlob
 
 // readChunk returns one chunk of a file, read from any replica. If that replica lacks the chunk, it reads from another.
 // It retries for up to chunkTotalTimeout, and returns a bus.NotFound error if the file has been removed or replaced.
-func (s *Store) readChunk(ctx context.Context, roomID bus.RoomID, blob bus.StoredBlob, index int64) ([]byte, error) {
+func (s *Store) readChunk(ctx context.Context, roomID bus.RoomID, blob record.StoredBlob, index int64) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, chunkTotalTimeout)
 	defer cancel()
 

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 const (
@@ -26,11 +27,11 @@ type fetchedChunk struct {
 // prefetchedFiles yields the chunks of several files in order.
 type prefetchedFiles <-chan chan fetchedChunk
 
-func countChunks(blob bus.StoredBlob) int64 { return (blob.Size + ChunkSize - 1) / ChunkSize }
+func countChunks(blob record.StoredBlob) int64 { return (blob.Size + ChunkSize - 1) / ChunkSize }
 
 // prefetchFiles starts reading the chunks of blobs in the background, up to maxChunksAhead ahead of the caller. Call
 // read on the result for each blob in order. Canceling ctx stops the prefetching.
-func (s *Store) prefetchFiles(ctx context.Context, roomID bus.RoomID, blobs []bus.StoredBlob) prefetchedFiles {
+func (s *Store) prefetchFiles(ctx context.Context, roomID bus.RoomID, blobs []record.StoredBlob) prefetchedFiles {
 	// Each chunk has its own result channel, which keeps the chunks in order although they are fetched concurrently.
 	ahead := make(chan chan fetchedChunk, maxChunksAhead)
 	go func() {
@@ -46,7 +47,7 @@ func (s *Store) prefetchFiles(ctx context.Context, roomID bus.RoomID, blobs []bu
 
 // prefetchFile starts reading each chunk of blob, and sends the channel for its result to ahead, in order. It blocks
 // while ahead is full, and returns an error only if ctx is canceled.
-func (s *Store) prefetchFile(ctx context.Context, roomID bus.RoomID, blob bus.StoredBlob, ahead chan<- chan fetchedChunk) error {
+func (s *Store) prefetchFile(ctx context.Context, roomID bus.RoomID, blob record.StoredBlob, ahead chan<- chan fetchedChunk) error {
 	var failure atomic.Pointer[error] // once a chunk has failed, the file's remaining chunks aren't requested
 	for index := range countChunks(blob) {
 		result := make(chan fetchedChunk, 1)
@@ -82,7 +83,7 @@ func (s *Store) prefetchFile(ctx context.Context, roomID bus.RoomID, blob bus.St
 
 // read passes the chunks of the next file, which must be blob, to emit. A bus.NotFound error means that the file was
 // removed in the meantime, and the caller can go on to the next file. After any other error, p is unusable.
-func (p prefetchedFiles) read(blob bus.StoredBlob, emit func([]byte) error) (notFoundErr error) {
+func (p prefetchedFiles) read(blob record.StoredBlob, emit func([]byte) error) (notFoundErr error) {
 	for range countChunks(blob) {
 		result, ok := <-p
 		if !ok {

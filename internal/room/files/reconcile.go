@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -90,8 +91,8 @@ func (s *Store) Reconcile(ctx context.Context) (removed int, err error) {
 		// chunks are gone. So rewrite the directory unchanged. The uploader's commit then fails its compare-and-set,
 		// retries, and finds that its marker is too old.
 		isListed := false
-		err = s.updateDirectory(ctx, roomID, change.Caller{}, func(d bus.BlobDirectory) (bus.BlobDirectory, error) {
-			isListed = slices.ContainsFunc(d.Blobs, func(file bus.StoredBlob) bool { return file.ID == blobID })
+		err = s.updateDirectory(ctx, roomID, change.Caller{}, func(d record.BlobDirectory) (record.BlobDirectory, error) {
+			isListed = slices.ContainsFunc(d.Blobs, func(file record.StoredBlob) bool { return file.ID == blobID })
 			if isListed {
 				return d, errNothingToDo // succeeds without writing
 			}

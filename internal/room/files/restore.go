@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -30,8 +31,8 @@ const (
 //
 // It returns a bus.Conflict error if the room already has a file with one of the names. After an error, each file is
 // either complete or absent.
-func (s *Store) Restore(ctx context.Context, roomID bus.RoomID, blobs []bus.StoredBlob, records <-chan stream.Record) error {
-	var restored []bus.StoredBlob
+func (s *Store) Restore(ctx context.Context, roomID bus.RoomID, blobs []record.StoredBlob, records <-chan stream.Record) error {
+	var restored []record.StoredBlob
 	for len(blobs) > 0 {
 		n := batchLength(blobs)
 		batch, err := s.restoreBatch(ctx, roomID, blobs[:n], records)
@@ -49,7 +50,7 @@ func (s *Store) Restore(ctx context.Context, roomID bus.RoomID, blobs []bus.Stor
 
 // batchLength returns how many files from the start of blobs fit into one batch. A file that is too large for a batch
 // forms a batch by itself.
-func batchLength(blobs []bus.StoredBlob) int {
+func batchLength(blobs []record.StoredBlob) int {
 	var bytes int64
 	for n, blob := range blobs {
 		bytes += blob.Size
@@ -77,7 +78,7 @@ func (b uploadBatch) forEach(do func(*Upload) error) error {
 
 // restoreBatch uploads the files in blobs, reading their chunks from records, and adds them all to the room with one
 // write of its directory. It returns the finished uploads.
-func (s *Store) restoreBatch(ctx context.Context, roomID bus.RoomID, blobs []bus.StoredBlob, records <-chan stream.Record) (uploadBatch, error) {
+func (s *Store) restoreBatch(ctx context.Context, roomID bus.RoomID, blobs []record.StoredBlob, records <-chan stream.Record) (uploadBatch, error) {
 	batch, err := s.newBatch(ctx, roomID, blobs)
 	if err != nil {
 		return nil, err
@@ -109,7 +110,7 @@ func (s *Store) restoreBatch(ctx context.Context, roomID bus.RoomID, blobs []bus
 
 // writeChunks stores the chunks of blobs, which it reads from records, and waits until they are stored. b has one
 // upload for each of blobs.
-func (b uploadBatch) writeChunks(ctx context.Context, blobs []bus.StoredBlob, records <-chan stream.Record) error {
+func (b uploadBatch) writeChunks(ctx context.Context, blobs []record.StoredBlob, records <-chan stream.Record) error {
 	// Write the markers first. A marker is a message that flags an upload in progress, by which the background cleanup
 	// (Reconcile) finds its chunks if the restore is interrupted.
 	if err := b.forEach(func(u *Upload) error { return u.renewMarker(ctx) }); err != nil {
@@ -139,7 +140,7 @@ func (b uploadBatch) abort(ctx context.Context) {
 
 // newBatch reserves space for the files in blobs, and creates an Upload for each. The uploads share one limit on the
 // number of chunks in flight.
-func (s *Store) newBatch(ctx context.Context, roomID bus.RoomID, blobs []bus.StoredBlob) (batch uploadBatch, _ error) {
+func (s *Store) newBatch(ctx context.Context, roomID bus.RoomID, blobs []record.StoredBlob) (batch uploadBatch, _ error) {
 	var totalBytes int64
 	for _, blob := range blobs {
 		totalBytes += blob.Size
@@ -184,7 +185,7 @@ func (u *Upload) writeFromBackup(savedID string, records <-chan stream.Record) e
 // addTo returns d, a room's list of files, with the batch's uploaded files added. The caller has just read d, and
 // stores the result with a compare-and-set. addTo fails if a name is taken, the room is full, or an upload has paused
 // for too long.
-func (b uploadBatch) addTo(d bus.BlobDirectory) (_ bus.BlobDirectory, err error) {
+func (b uploadBatch) addTo(d record.BlobDirectory) (_ record.BlobDirectory, err error) {
 	for _, u := range b {
 		if _, exists := findBlob(d, u.info.Name); exists {
 			return d, AlreadyExistsError(u.room, u.info.Name)
@@ -207,7 +208,7 @@ func (b uploadBatch) addTo(d bus.BlobDirectory) (_ bus.BlobDirectory, err error)
 
 // verifyRestored reads restored files back. It checks that the room lists each file, and that the contents match the
 // file's digest.
-func (s *Store) verifyRestored(ctx context.Context, roomID bus.RoomID, blobs []bus.StoredBlob) error {
+func (s *Store) verifyRestored(ctx context.Context, roomID bus.RoomID, blobs []record.StoredBlob) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	contents := s.prefetchFiles(ctx, roomID, blobs)

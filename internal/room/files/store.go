@@ -22,6 +22,7 @@ import (
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/control/quorum"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -214,7 +215,7 @@ func (s *Store) Size(ctx context.Context, rooms []bus.Room) (bytes int64, err er
 		}
 
 		for _, m := range msgs {
-			var dir bus.BlobDirectory
+			var dir record.BlobDirectory
 			if err := json.Unmarshal(m.Data, &dir); err != nil {
 				return 0, bus.E(bus.Internal, "a room's file list cannot be read: %w", err)
 			}
@@ -228,10 +229,10 @@ func (s *Store) Size(ctx context.Context, rooms []bus.Room) (bytes int64, err er
 
 // Find returns the room's file with the given name. It returns a bus.NotFound error only if the file definitely does not
 // exist. The error's hint suggests a file with a similar name, if there is one.
-func (s *Store) Find(ctx context.Context, roomID bus.RoomID, name bus.BlobName) (bus.StoredBlob, error) {
+func (s *Store) Find(ctx context.Context, roomID bus.RoomID, name bus.BlobName) (record.StoredBlob, error) {
 	dir, _, err := s.readDirectory(ctx, roomID)
 	if err != nil {
-		return bus.StoredBlob{}, err
+		return record.StoredBlob{}, err
 	}
 	i, ok := findBlob(dir, name)
 	if ok {
@@ -239,10 +240,10 @@ func (s *Store) Find(ctx context.Context, roomID bus.RoomID, name bus.BlobName) 
 	}
 
 	notFound := bus.E(bus.NotFound, "room %s has no file %s", roomID, name).WithHint("unibusctl room files %s", roomID)
-	if i := slices.IndexFunc(dir.Blobs, func(blob bus.StoredBlob) bool { return normalizeName(blob.Name) == normalizeName(name) }); i >= 0 {
+	if i := slices.IndexFunc(dir.Blobs, func(blob record.StoredBlob) bool { return normalizeName(blob.Name) == normalizeName(name) }); i >= 0 {
 		notFound = notFound.WithHint("unibusctl room get %s %s", roomID, string(dir.Blobs[i].Name))
 	}
-	return bus.StoredBlob{}, notFound
+	return record.StoredBlob{}, notFound
 }
 
 // normalizeName normalizes a file name, so that names which differ only in case or in the kind of space are equal. macOS, for
@@ -253,19 +254,19 @@ func normalizeName(n bus.BlobName) string {
 
 // findBlob returns the index of the named file in d, and whether it exists. If it doesn't, the index is where it would
 // be inserted.
-func findBlob(d bus.BlobDirectory, name bus.BlobName) (int, bool) {
+func findBlob(d record.BlobDirectory, name bus.BlobName) (int, bool) {
 	if canonical, err := bus.ParseBlobName(string(name)); err == nil { // a name that isn't valid is looked up as it is
 		name = canonical
 	}
-	return slices.BinarySearchFunc(d.Blobs, name, func(blob bus.StoredBlob, n bus.BlobName) int {
+	return slices.BinarySearchFunc(d.Blobs, name, func(blob record.StoredBlob, n bus.BlobName) int {
 		return strings.Compare(string(blob.Name), string(n))
 	})
 }
 
 // readDirectory returns a room's current file directory and its stream sequence. The sequence is 0 if the room has no
 // directory yet.
-func (s *Store) readDirectory(ctx context.Context, roomID bus.RoomID) (bus.BlobDirectory, uint64, error) {
-	dir := bus.BlobDirectory{V: bus.BlobDirectoryVersion, Room: roomID}
+func (s *Store) readDirectory(ctx context.Context, roomID bus.RoomID) (record.BlobDirectory, uint64, error) {
+	dir := record.BlobDirectory{V: record.BlobDirectoryVersion, Room: roomID}
 	m, err := s.findDirectoryMessage(ctx, roomID)
 	if err != nil || m == nil {
 		return dir, 0, err
@@ -389,8 +390,8 @@ func (s *Store) wrapStoreError(err error, message string) *bus.Error {
 func (s *Store) Delete(
 	ctx context.Context, roomID bus.RoomID, name bus.BlobName, c change.Caller,
 ) (deleted bus.BlobInfo, alreadyGone bool, err error) {
-	var file bus.StoredBlob
-	err = s.updateDirectory(ctx, roomID, c, func(d bus.BlobDirectory) (bus.BlobDirectory, error) {
+	var file record.StoredBlob
+	err = s.updateDirectory(ctx, roomID, c, func(d record.BlobDirectory) (record.BlobDirectory, error) {
 		i, exists := findBlob(d, name)
 		alreadyGone = !exists
 		if alreadyGone {
@@ -427,7 +428,7 @@ var (
 // retries up to 64 times. The write requires c's permission, and a revocation of that permission waits until the write
 // completes.
 func (s *Store) updateDirectory(
-	ctx context.Context, roomID bus.RoomID, c change.Caller, edit func(bus.BlobDirectory) (bus.BlobDirectory, error),
+	ctx context.Context, roomID bus.RoomID, c change.Caller, edit func(record.BlobDirectory) (record.BlobDirectory, error),
 ) error {
 	for attempt := 0; ; attempt++ {
 		err := s.tryUpdateDirectory(ctx, roomID, c, edit)
@@ -443,7 +444,7 @@ func (s *Store) updateDirectory(
 // tryUpdateDirectory makes one attempt to read a room's file directory, apply edit and write it back. The error wraps
 // errDirectoryChanged if another writer got there first, and errUnconfirmed if the outcome is unknown.
 func (s *Store) tryUpdateDirectory(
-	ctx context.Context, roomID bus.RoomID, c change.Caller, edit func(bus.BlobDirectory) (bus.BlobDirectory, error),
+	ctx context.Context, roomID bus.RoomID, c change.Caller, edit func(record.BlobDirectory) (record.BlobDirectory, error),
 ) error {
 	dir, sequence, err := s.readDirectory(ctx, roomID)
 	if err != nil {
@@ -492,7 +493,7 @@ func (s *Store) tryUpdateDirectory(
 
 // encodeDirectory encodes a room's file directory as JSON. It returns a bus.Conflict error if long file names make it too
 // large for one stream message.
-func encodeDirectory(d bus.BlobDirectory) ([]byte, error) {
+func encodeDirectory(d record.BlobDirectory) ([]byte, error) {
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)
 	e.SetEscapeHTML(false) // escaping would turn one byte into six

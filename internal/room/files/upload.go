@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -30,7 +31,7 @@ type Upload struct {
 	ctx             context.Context // canceled to stop storing chunks
 	cancel          context.CancelFunc
 	room            bus.RoomID
-	info            bus.StoredBlob
+	info            record.StoredBlob
 	chunks          int64 // number of chunks written so far
 	markerRenewedAt time.Time
 	window          window
@@ -45,7 +46,7 @@ type Upload struct {
 func (s *Store) newUpload(roomID bus.RoomID, info bus.BlobInfo, ownSlots slots) *Upload {
 	randomID := make([]byte, 16)
 	_, _ = rand.Read(randomID) // never fails
-	return &Upload{store: s, room: roomID, info: bus.StoredBlob{BlobInfo: info, ID: hex.EncodeToString(randomID)}, window: window{ownSlots, s.sharedSlots}}
+	return &Upload{store: s, room: roomID, info: record.StoredBlob{BlobInfo: info, ID: hex.EncodeToString(randomID)}, window: window{ownSlots, s.sharedSlots}}
 }
 
 // Begin starts the upload of a file whose size is known. It checks the room's limits, reserves space, and writes the
@@ -82,7 +83,7 @@ func (s *Store) Begin(ctx context.Context, roomID bus.RoomID, info bus.BlobInfo)
 
 // addPending counts u as pending in its room, whose directory is dir. It returns an error if the file doesn't fit into
 // the room together with this process's other uploads.
-func (s *Store) addPending(dir bus.BlobDirectory, u *Upload) error {
+func (s *Store) addPending(dir record.BlobDirectory, u *Upload) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -110,7 +111,7 @@ func (u *Upload) release() {
 // withFile returns a copy of the directory with the file added, replacing one of the same name. pendingBytes is the size
 // of other uploads in progress. It returns a bus.Invalid error if the file alone exceeds the room's limit, and a
 // bus.Conflict error if the room is full.
-func (s *Store) withFile(d bus.BlobDirectory, blob bus.StoredBlob, pendingBytes int64) (bus.BlobDirectory, error) {
+func (s *Store) withFile(d record.BlobDirectory, blob record.StoredBlob, pendingBytes int64) (record.BlobDirectory, error) {
 	i, exists := findBlob(d, blob.Name)
 	blobs := slices.Clone(d.Blobs)
 	if exists {
@@ -289,7 +290,7 @@ func (u *Upload) Commit(ctx context.Context, c change.Caller, mustBeNew bool) (b
 	}
 
 	var replacedIDs []string // the ID of the file that this one replaces, or empty
-	err := u.store.updateDirectory(ctx, u.room, c, func(d bus.BlobDirectory) (bus.BlobDirectory, error) {
+	err := u.store.updateDirectory(ctx, u.room, c, func(d record.BlobDirectory) (record.BlobDirectory, error) {
 		replacedIDs = replacedIDs[:0] // this function runs again after a lost compare-and-set
 		if i, exists := findBlob(d, u.info.Name); exists {
 			if mustBeNew {

@@ -20,6 +20,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
@@ -41,12 +42,12 @@ func Stream(room bus.RoomID, retention bus.Retention, level stream.Level) jetstr
 	}
 
 	config := jetstream.StreamConfig{
-		Name: bus.RoomStream(room), Subjects: []string{bus.StoreSubscribe(room)},
+		Name: protocol.RoomStream(room), Subjects: []string{protocol.StoreSubscribe(room)},
 		Retention: jetstream.LimitsPolicy, Discard: jetstream.DiscardOld, Storage: jetstream.FileStorage, Replicas: stream.Replicas,
 		MaxMsgsPerSubject: -1, MaxConsumers: -1, MaxMsgSize: -1,
 		MaxBytes: retention.MaxBytes, MaxMsgs: zeroAsUnlimited(retention.MaxMessages), MaxAge: time.Duration(retention.MaxAgeSeconds) * time.Second,
 		Duplicates: bus.DuplicateWindow, DenyPurge: true, AllowDirect: true,
-		RePublish: &jetstream.RePublish{Source: bus.StoreSubscribe(room), Destination: bus.FeedSubscribe(room)},
+		RePublish: &jetstream.RePublish{Source: protocol.StoreSubscribe(room), Destination: protocol.FeedSubscribe(room)},
 		Metadata:  streamMetadata(level),
 	}
 
@@ -95,7 +96,7 @@ var ErrLost = errors.New("its stream does not exist any more")
 func streamLostError(room bus.RoomID) error {
 	return bus.E(bus.Conflict, "room %s has lost its stored messages, and takes no new ones: %w", room, ErrLost).
 		WithHint("unibusctl --direct restore FILE --merge; without a backup: unibusctl --direct cluster repair %s --empty",
-			bus.RoomStream(room))
+			protocol.RoomStream(room))
 }
 
 // newRoomGracePeriod is how long a new room may lack a stream before the stream is considered lost. It starts when the
@@ -335,7 +336,7 @@ func adjustToKeepMessages(want, got jetstream.StreamConfig) jetstream.StreamConf
 }
 
 func findStream(ctx context.Context, nc *nats.Conn, room bus.RoomID) (jetstream.Stream, error) {
-	return stream.Find(ctx, stream.JetStream(nc), bus.RoomStream(room))
+	return stream.Find(ctx, stream.JetStream(nc), protocol.RoomStream(room))
 }
 
 // InitialSequence returns the sequence number at which a room's stream started. If the stream certainly does not exist,
@@ -401,7 +402,7 @@ func DropEmpty(ctx context.Context, nc *nats.Conn, room bus.RoomID) error {
 	}
 
 	// The stream isn't empty, or its state is unknown. Move it back to its subject, even if ctx is canceled.
-	config.Subjects = []string{bus.StoreSubscribe(room)}
+	config.Subjects = []string{protocol.StoreSubscribe(room)}
 	reopenCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), ensureTimeout)
 	defer cancel()
 	if _, reopenErr := js.UpdateStream(reopenCtx, config); reopenErr != nil || !gotLastSeq {
@@ -413,7 +414,7 @@ func DropEmpty(ctx context.Context, nc *nats.Conn, room bus.RoomID) error {
 
 // Drop deletes the stream of a room with all its messages. It is safe to repeat.
 func Drop(ctx context.Context, nc *nats.Conn, room bus.RoomID) error {
-	if err := stream.Delete(ctx, nc, bus.RoomStream(room)); err != nil {
+	if err := stream.Delete(ctx, nc, protocol.RoomStream(room)); err != nil {
 		return bus.E(bus.Unavailable, "the messages of room %s are not purged yet: %w", room, err).WithHint("repeat the command")
 	}
 	return nil
@@ -423,7 +424,7 @@ func Drop(ctx context.Context, nc *nats.Conn, room bus.RoomID) error {
 // certainly does not store that message.
 func Sender(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) (bus.UserKey, error) {
 	var sender bus.UserKey
-	err := replica.ReadRange(ctx, nc, bus.RoomStream(room), seq, seq, func(m stream.Message) (err error) {
+	err := replica.ReadRange(ctx, nc, protocol.RoomStream(room), seq, seq, func(m stream.Message) (err error) {
 		var senders bus.Senders
 		_, sender, _, err = senders.ParseRoomSubject(m.Subject)
 		return err
@@ -494,7 +495,7 @@ func notErasedError(room bus.RoomID, seq uint64, cause error) error {
 // JetStream API itself, because nats.go would use a direct get, which could reach a replica that has not deleted the
 // message yet.
 func isMessageGone(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) bool {
-	reply, err := nc.RequestWithContext(ctx, "$JS.API.STREAM.MSG.GET."+bus.RoomStream(room), fmt.Appendf(nil, `{"seq":%d}`, seq))
+	reply, err := nc.RequestWithContext(ctx, "$JS.API.STREAM.MSG.GET."+protocol.RoomStream(room), fmt.Appendf(nil, `{"seq":%d}`, seq))
 	if err != nil {
 		return false
 	}
@@ -566,7 +567,7 @@ const pollInterval = 250 * time.Millisecond
 // Read returns a bus.NotFound error only if the stream certainly does not exist. An error from the callback is returned
 // unchanged. Any other failure is a bus.Unavailable error.
 func Read(ctx context.Context, nc *nats.Conn, room bus.RoomID, each func(stream.Record) error) (replica.Comparison, error) {
-	comparison, err := replica.Read(ctx, nc, bus.RoomStream(room), func(m stream.Message) error {
+	comparison, err := replica.Read(ctx, nc, protocol.RoomStream(room), func(m stream.Message) error {
 		return each(toRecord(m))
 	})
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
@@ -618,7 +619,7 @@ func encodeHeader(h nats.Header) []byte {
 // greater than prevSeq. Restore writes only messages that pass this check. The check is no stricter than the stream
 // itself, so every message read from a stream can be restored, even one that unibus would reject.
 func CheckMessage(room bus.RoomID, r stream.Record, prevSeq uint64) error {
-	topic, isValidSubject := strings.CutPrefix(r.Key, strings.TrimSuffix(bus.StoreSubscribe(room), ">"))
+	topic, isValidSubject := strings.CutPrefix(r.Key, strings.TrimSuffix(protocol.StoreSubscribe(room), ">"))
 
 	// The subject must be in the room, and have no empty tokens, wildcards, spaces or control characters.
 	for token := range strings.SplitSeq(topic, ".") {

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -48,11 +49,11 @@ func readJobRoom(ctx context.Context, nc *nats.Conn, room bus.RoomID, visit func
 	}
 
 	// Replacements are recognized by their subject, which names the system key as the sender.
-	systemPrefix := strings.TrimSuffix(bus.StoreSubject(room, bus.SystemKey(), ">"), ">")
+	systemPrefix := strings.TrimSuffix(protocol.StoreSubject(room, bus.SystemKey(), ">"), ">")
 	for range maxTailReads {
 		// Read from after the last message seen to the end of the stream.
 		foundReplacement := false
-		err := replica.ReadRange(ctx, nc, bus.RoomStream(room), summary.LastSeq+1, math.MaxUint64, func(m stream.Message) error {
+		err := replica.ReadRange(ctx, nc, protocol.RoomStream(room), summary.LastSeq+1, math.MaxUint64, func(m stream.Message) error {
 			foundReplacement = foundReplacement || strings.HasPrefix(m.Subject, systemPrefix)
 			extendTo(&summary.Extent, m.Sequence)
 			return visit(toRecord(m))

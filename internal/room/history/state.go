@@ -7,6 +7,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -35,7 +36,7 @@ func ReadRoom(ctx context.Context, nc *nats.Conn, room bus.Room, each func(strea
 	}
 
 	// Messages were stored during the read. Add those whose subjects haven't been seen.
-	err = replica.ReadLastPerSubject(ctx, nc, bus.RoomStream(room.ID), bus.StoreSubscribe(room.ID), func(m stream.Message) error {
+	err = replica.ReadLastPerSubject(ctx, nc, protocol.RoomStream(room.ID), protocol.StoreSubscribe(room.ID), func(m stream.Message) error {
 		subject := sha256.Sum256([]byte(m.Subject))
 		if m.Sequence <= comparison.LastSeq || seen[subject] {
 			return nil

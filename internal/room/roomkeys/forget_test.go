@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus/seal"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -117,7 +118,7 @@ func TestReadWhileAnEpochIsMade(t *testing.T) {
 	v.Put(102, access.RoomKey("vault"), accesstest.Encode(t,
 		bus.Room{V: 1, ID: "vault", Status: bus.RoomActive, Encrypted: true, Creator: k}))
 	v.Put(103, access.MemberKey("vault", k),
-		accesstest.Encode(t, bus.Membership{V: 1, Room: "vault", User: k, Role: bus.Writer, Status: bus.Present}))
+		accesstest.Encode(t, record.Membership{V: 1, Room: "vault", User: k, Role: bus.Writer, Status: bus.Present}))
 	m := fakeRecords{newEpochRecords(t, 5, func(uint64) time.Time { return v.T }), v.State()}
 	for after, want := range map[uint64]uint64{0: 4, 2: 4, 3: 4, 4: 5} {
 		if got, err := Read(t.Context(), m, "vault", k, k, after, 32); err != nil || got.Epoch != want {

@@ -16,6 +16,7 @@ import (
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/control/quorum"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -554,21 +555,21 @@ func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.U
 
 // findKeyRecipient returns the record of user, for whom caller wants to store keys of room. It returns an error unless
 // the room is encrypted, and user is an active member with an encryption key.
-func findKeyRecipient(state access.State, room bus.RoomID, user, caller bus.UserKey) (bus.User, error) {
+func findKeyRecipient(state access.State, room bus.RoomID, user, caller bus.UserKey) (record.User, error) {
 	switch r, _, ok := state.Room(room); {
 	case !ok:
-		return bus.User{}, change.RoomNotFoundError(room)
+		return record.User{}, change.RoomNotFoundError(room)
 	case !r.Encrypted:
-		return bus.User{}, notEncryptedError(room)
+		return record.User{}, notEncryptedError(room)
 	case r.Status != bus.RoomActive && user != caller: // the last members of an archived room can still read it, even with a new key
-		return bus.User{}, bus.E(bus.Conflict, "room %s is archived", room)
+		return record.User{}, bus.E(bus.Conflict, "room %s is archived", room)
 	}
 
 	membership, _, hasMembership := state.Membership(room, user)
 	member, _, hasUser := state.User(user)
 	isActiveMember := hasMembership && membership.Status == bus.Present && hasUser && member.ActiveAt(state.Now)
 	if !isActiveMember || member.EncryptionKey == nil {
-		return bus.User{}, bus.E(bus.Conflict, "%s is not an active member of room %s with an encryption key", user, room).
+		return record.User{}, bus.E(bus.Conflict, "%s is not an active member of room %s with an encryption key", user, room).
 			WithHint("unibusctl room members %s", room)
 	}
 	return member, nil

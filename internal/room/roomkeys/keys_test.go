@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus/seal"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 )
 
 // A room needs a new key if the access records contradict an entry of its newest roster, or did so for a time. A member
@@ -18,7 +19,7 @@ func TestRekeyReasons(t *testing.T) {
 	made := v.T.Add(-time.Hour)
 	public := func(n uint64) *bus.EncryptionKey { return &bus.EncryptionKey{N: n, Public: []byte{byte(n)}} }
 	rev := uint64(100)
-	user := func(k bus.UserKey, edit func(*bus.User)) {
+	user := func(k bus.UserKey, edit func(*record.User)) {
 		u := accesstest.User(k, "u")
 		u.EncryptionKey = public(1)
 		if edit != nil {
@@ -27,8 +28,8 @@ func TestRekeyReasons(t *testing.T) {
 		rev++
 		v.Put(rev, k.Hex(), accesstest.Encode(t, u))
 	}
-	member := func(k bus.UserKey, edit func(*bus.Membership)) {
-		m := bus.Membership{V: 1, Room: "vault", User: k, Role: bus.Writer, Status: bus.Present, AddedAt: made.Add(-time.Hour)}
+	member := func(k bus.UserKey, edit func(*record.Membership)) {
+		m := record.Membership{V: 1, Room: "vault", User: k, Role: bus.Writer, Status: bus.Present, AddedAt: made.Add(-time.Hour)}
 		if edit != nil {
 			edit(&m)
 		}
@@ -36,7 +37,7 @@ func TestRekeyReasons(t *testing.T) {
 		v.Put(rev, access.MemberKey("vault", k), accesstest.Encode(t, m))
 	}
 	k := accesstest.Key(t)
-	record := func(edit func(*epochRecord)) *epochRecord {
+	stored := func(edit func(*epochRecord)) *epochRecord {
 		e := &epochRecord{Epoch: 1, CreatedAt: made, Members: 150, Complete: true, roster: &seal.Roster{
 			Members: []seal.Member{{User: k, Role: bus.Writer, N: 1, Key: seal.HashOf(public(1).Public)}},
 		}}
@@ -53,27 +54,27 @@ func TestRekeyReasons(t *testing.T) {
 		change func()
 		want   bus.RekeyCause
 	}{
-		{"all as it was", record(nil), nil, ""},
+		{"all as it was", stored(nil), nil, ""},
 		{"no key yet", nil, nil, bus.RekeyFirst},
-		{"not finished", record(func(e *epochRecord) { e.Complete = false }), nil, bus.RekeyIncomplete},
-		{"being made", record(func(e *epochRecord) { e.Complete, e.CreatedAt = false, v.T.Add(-time.Second) }), nil, ""},
-		{"old", record(func(e *epochRecord) { e.CreatedAt = v.T.Add(-31 * 24 * time.Hour) }), nil, bus.RekeyOld},
-		{"removed", record(nil), func() {
-			member(k, func(m *bus.Membership) { m.Status, m.RemovedAt = bus.Removed, later() })
+		{"not finished", stored(func(e *epochRecord) { e.Complete = false }), nil, bus.RekeyIncomplete},
+		{"being made", stored(func(e *epochRecord) { e.Complete, e.CreatedAt = false, v.T.Add(-time.Second) }), nil, ""},
+		{"old", stored(func(e *epochRecord) { e.CreatedAt = v.T.Add(-31 * 24 * time.Hour) }), nil, bus.RekeyOld},
+		{"removed", stored(nil), func() {
+			member(k, func(m *record.Membership) { m.Status, m.RemovedAt = bus.Removed, later() })
 		}, bus.RekeyDeparted},
-		{"revoked", record(nil), func() { user(k, func(u *bus.User) { u.Status = bus.Revoked }) }, bus.RekeyDeparted},
-		{"suspended", record(nil), func() { user(k, func(u *bus.User) { u.Status = bus.Suspended }) }, bus.RekeyDeparted},
-		{"expired", record(nil), func() { user(k, func(u *bus.User) { u.ExpiresAt = later() }) }, bus.RekeyDeparted},
-		{"resumed", record(nil), func() { user(k, func(u *bus.User) { u.InterruptedAt = later() }) }, bus.RekeyReturned},
-		{"resumed before", record(nil), func() {
-			user(k, func(u *bus.User) { at := made.Add(-time.Minute); u.InterruptedAt = &at })
+		{"revoked", stored(nil), func() { user(k, func(u *record.User) { u.Status = bus.Revoked }) }, bus.RekeyDeparted},
+		{"suspended", stored(nil), func() { user(k, func(u *record.User) { u.Status = bus.Suspended }) }, bus.RekeyDeparted},
+		{"expired", stored(nil), func() { user(k, func(u *record.User) { u.ExpiresAt = later() }) }, bus.RekeyDeparted},
+		{"resumed", stored(nil), func() { user(k, func(u *record.User) { u.InterruptedAt = later() }) }, bus.RekeyReturned},
+		{"resumed before", stored(nil), func() {
+			user(k, func(u *record.User) { at := made.Add(-time.Minute); u.InterruptedAt = &at })
 		}, ""},
-		{"added again", record(nil), func() { rev = 160; member(k, func(m *bus.Membership) { m.AddedAt = *later() }) }, bus.RekeyReturned},
-		{"written again", record(nil), func() { rev = 160; member(k, nil) }, ""},
-		{"demoted", record(nil), func() { member(k, func(m *bus.Membership) { m.Role = bus.Reader }) }, bus.RekeyDemoted},
-		{"promoted", record(nil), func() { member(k, func(m *bus.Membership) { m.Role = bus.Owner }) }, ""},
-		{"another key", record(nil), func() { user(k, func(u *bus.User) { u.EncryptionKey = public(2) }) }, bus.RekeyNewKey},
-		{"no key any more", record(nil), func() { user(k, func(u *bus.User) { u.EncryptionKey = nil }) }, bus.RekeyNewKey},
+		{"added again", stored(nil), func() { rev = 160; member(k, func(m *record.Membership) { m.AddedAt = *later() }) }, bus.RekeyReturned},
+		{"written again", stored(nil), func() { rev = 160; member(k, nil) }, ""},
+		{"demoted", stored(nil), func() { member(k, func(m *record.Membership) { m.Role = bus.Reader }) }, bus.RekeyDemoted},
+		{"promoted", stored(nil), func() { member(k, func(m *record.Membership) { m.Role = bus.Owner }) }, ""},
+		{"another key", stored(nil), func() { user(k, func(u *record.User) { u.EncryptionKey = public(2) }) }, bus.RekeyNewKey},
+		{"no key any more", stored(nil), func() { user(k, func(u *record.User) { u.EncryptionKey = nil }) }, bus.RekeyNewKey},
 	} {
 		reset()
 		if x.change != nil {
@@ -106,7 +107,7 @@ func TestDeparture(t *testing.T) {
 		for k, role := range map[bus.UserKey]bus.RoomRole{owner: bus.Owner, other: bus.Writer, gone: bus.Owner} {
 			rev++
 			v.Put(rev, access.MemberKey(id, k),
-				accesstest.Encode(t, bus.Membership{V: 1, Room: id, User: k, Role: role, Status: bus.Present}))
+				accesstest.Encode(t, record.Membership{V: 1, Room: id, User: k, Role: role, Status: bus.Present}))
 		}
 	}
 	state := func(s bus.Status) {

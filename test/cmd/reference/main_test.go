@@ -77,7 +77,7 @@ func TestJSONOutput(t *testing.T) {
 			type report struct {
 				extent
 				Key    bus.Key    'json:"key,omitempty" doc:"A *key."'
-				Users  []bus.User 'json:"users"'
+				Users  []record.User 'json:"users"'
 				Old    *extent    'json:"old"'
 				New    []extent   'json:"new"'
 				Secret string     'json:"-"'

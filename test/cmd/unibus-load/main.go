@@ -26,6 +26,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/bus/wire/userfile"
 )
 
 // maxIdle is how long a client may receive nothing at the end and still counts as
@@ -90,10 +92,10 @@ func runLoad(ctx context.Context, urls, ca, identity string, room bus.RoomID, n 
 	}
 	clients := make([]*client, n)
 	for i := range clients {
-		c := &client{subject: bus.RoomSubject(room, user.Key(), fmt.Sprintf("load.%d", i))}
+		c := &client{subject: protocol.RoomSubject(room, user.Key(), fmt.Sprintf("load.%d", i))}
 		clients[i] = c
 		opts := []nats.Option{
-			nats.Nkey(user.Key().NKey(), user.Sign), nats.CustomInboxPrefix(bus.InboxPrefix(user.Key())), nats.Name("unibus-load"),
+			nats.Nkey(user.Key().NKey(), user.Sign), nats.CustomInboxPrefix(protocol.InboxPrefix(user.Key())), nats.Name("unibus-load"),
 			nats.MaxReconnects(-1), nats.IgnoreAuthErrorAbort(), nats.ReconnectWait(250 * time.Millisecond),
 			nats.ReconnectJitter(250*time.Millisecond, 250*time.Millisecond), nats.ReconnectBufSize(-1), nats.Timeout(5 * time.Second),
 			nats.ErrorHandler(c.handleError), nats.ReconnectErrHandler(func(nc *nats.Conn, err error) { c.handleError(nc, nil, err) }),
@@ -102,7 +104,7 @@ func runLoad(ctx context.Context, urls, ca, identity string, room bus.RoomID, n 
 			// The CA is read at each connect, because it may be rotated while this
 			// program runs.
 			opts = append(opts, nats.Secure(&tls.Config{MinVersion: tls.VersionTLS13}),
-				nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return bus.LoadRootCAs(ca) }))
+				nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return userfile.LoadRootCAs(ca) }))
 		}
 		if c.nc, err = nats.Connect(urls, opts...); err != nil {
 			return nil, err

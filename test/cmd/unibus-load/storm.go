@@ -19,7 +19,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nkeys"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 )
 
 // connectTimeout is longer than any server of unibus lets a connection wait for its login. So a
@@ -94,7 +94,7 @@ func printUsers(w io.Writer, keys []nkeys.KeyPair) error {
 // connectAll connects n clients at the same moment, spread over the servers, until all are
 // connected or the time is over.
 func connectAll(ctx context.Context, urls, ca string, keys []nkeys.KeyPair, n int) (*StormReport, error) {
-	roots, err := bus.LoadRootCAs(ca)
+	roots, err := userfile.LoadRootCAs(ca)
 	if err != nil {
 		return nil, err
 	}

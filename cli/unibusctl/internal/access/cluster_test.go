@@ -12,6 +12,8 @@ import (
 	"unibus.internal/bus"
 	rules "unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
+	"unibus.internal/internal/control/ssorule"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -109,7 +111,7 @@ func (c testCluster) records() rules.State {
 	return table.At(c.Now, stream.NewestLevel)
 }
 
-func (c testCluster) userRecords() (records []bus.User) {
+func (c testCluster) userRecords() (records []record.User) {
 	keys := c.keysByName()
 	grants := map[bus.Handle][]bus.GrantInfo{}
 	for _, g := range slices.Concat(c.Grants, c.endedGrants) {
@@ -117,8 +119,8 @@ func (c testCluster) userRecords() (records []bus.User) {
 	}
 
 	for _, info := range c.Users {
-		u := bus.User{
-			V: bus.UserVersion, Key: info.SignPub, Handle: info.Handle, Role: ownRole(info), Status: info.Status, ExpiresAt: info.ExpiresAt,
+		u := record.User{
+			V: record.UserVersion, Key: info.SignPub, Handle: info.Handle, Role: ownRole(info), Status: info.Status, ExpiresAt: info.ExpiresAt,
 			Budget: info.Budget, Machine: info.Machine, KeyDisabled: info.KeyDisabled, Account: info.Account, DefaultAccount: info.DefaultAccount,
 		}
 		if info.Account != nil { // tests omit what a valid identity needs, but a plan doesn't
@@ -140,25 +142,25 @@ func (c testCluster) userRecords() (records []bus.User) {
 }
 
 // withLogins returns u with the given grants, those of their groups, and their tokens and workload logins.
-func (c testCluster) withLogins(u bus.User, infos []bus.GrantInfo) bus.User {
-	var grants []bus.AccountGrant
+func (c testCluster) withLogins(u record.User, infos []bus.GrantInfo) record.User {
+	var grants []record.AccountGrant
 	for _, g := range infos {
 		if g.GrantedBy != bus.SSOActor || g.Limited {
 			grants = append(grants, c.grantRecord(g))
 		}
 	}
 	if u.Account != nil {
-		for _, given := range c.SSO.AccountsOf(u.Account.Groups) {
+		for _, given := range ssorule.AccountsOf(c.SSO, u.Account.Groups) {
 			given.AccountRights = given.For(u.Handle)
-			grants = append(grants, bus.AccountGrant{AccountAccess: given, GrantedBy: bus.SSOActor})
+			grants = append(grants, record.AccountGrant{AccountAccess: given, GrantedBy: bus.SSOActor})
 		}
 	}
-	slices.SortStableFunc(grants, func(a, b bus.AccountGrant) int { return cmp.Compare(a.Account, b.Account) })
+	slices.SortStableFunc(grants, func(a, b record.AccountGrant) int { return cmp.Compare(a.Account, b.Account) })
 
-	var tokens []bus.LoginToken
+	var tokens []record.LoginToken
 	for _, t := range c.Tokens {
 		if t.Handle == u.Handle {
-			tokens = append(tokens, bus.LoginToken{ID: t.ID, Name: t.Name, Account: t.Account, CreatedBy: t.CreatedBy, ExpiresAt: t.ExpiresAt, Ended: t.Ended})
+			tokens = append(tokens, record.LoginToken{ID: t.ID, Name: t.Name, Account: t.Account, CreatedBy: t.CreatedBy, ExpiresAt: t.ExpiresAt, Ended: t.Ended})
 		}
 	}
 	var logins []bus.WorkloadLogin
@@ -170,8 +172,8 @@ func (c testCluster) withLogins(u bus.User, infos []bus.GrantInfo) bus.User {
 	return u.WithAccountGrants(grants).WithLoginTokens(tokens).WithWorkloadLogins(logins)
 }
 
-func (c testCluster) grantRecord(g bus.GrantInfo) bus.AccountGrant {
-	record := bus.AccountGrant{
+func (c testCluster) grantRecord(g bus.GrantInfo) record.AccountGrant {
+	record := record.AccountGrant{
 		AccountAccess: g.AccountAccess, ExpiresAt: g.ExpiresAt, GrantedBy: "direct", MaxConnections: g.MaxConnections, LimitsGroup: g.Limited,
 	}
 	if g.Ended {
@@ -186,9 +188,9 @@ func (c testCluster) grantRecord(g bus.GrantInfo) bus.AccountGrant {
 	return record
 }
 
-func (c testCluster) membershipRecord(id bus.RoomID, m bus.MemberInfo) bus.Membership {
-	record := bus.Membership{
-		V: bus.MembershipVersion, Room: id, User: m.SignPub, Role: m.Role, Status: m.Status, AddedAt: c.Now.Add(-2 * time.Hour), AddedBy: "direct",
+func (c testCluster) membershipRecord(id bus.RoomID, m bus.MemberInfo) record.Membership {
+	record := record.Membership{
+		V: record.MembershipVersion, Room: id, User: m.SignPub, Role: m.Role, Status: m.Status, AddedAt: c.Now.Add(-2 * time.Hour), AddedBy: "direct",
 		ExpiresAt: m.ExpiresAt, Afterwards: m.Afterwards, Through: m.Through, Topics: m.Topics,
 	}
 	if m.ByGroup {
@@ -203,17 +205,17 @@ func (c testCluster) membershipRecord(id bus.RoomID, m bus.MemberInfo) bus.Membe
 	return record
 }
 
-func (c testCluster) hookRecord(h bus.HookInfo) bus.User {
-	key := bus.RandomPublicKey()
-	hook := &bus.Hook{Room: h.Room, Name: h.Name, Topic: h.Topic, Reads: h.Reads}
+func (c testCluster) hookRecord(h bus.HookInfo) record.User {
+	key := record.RandomPublicKey()
+	hook := &record.Hook{Room: h.Room, Name: h.Name, Topic: h.Topic, Reads: h.Reads}
 	if !h.Reads {
 		hook.Topic = cmp.Or(h.Topic, string(h.Name))
 	}
 	for _, secret := range h.Secrets {
 		hash := fmt.Sprintf("%x", sha256.Sum256([]byte(key.Hex()+secret.SeenBy)))
-		hook.Secrets = append(hook.Secrets, bus.HookSecret{SHA256: hash, SeenBy: secret.SeenBy, MadeAt: c.Now.Add(-time.Hour)})
+		hook.Secrets = append(hook.Secrets, record.HookSecret{SHA256: hash, SeenBy: secret.SeenBy, MadeAt: c.Now.Add(-time.Hour)})
 	}
-	return bus.User{
-		V: bus.UserVersion, Key: key, Handle: bus.HookHandle(key), Role: bus.Member, Status: bus.Active, ExpiresAt: h.ExpiresAt, Hook: hook,
+	return record.User{
+		V: record.UserVersion, Key: key, Handle: record.HookHandle(key), Role: bus.Member, Status: bus.Active, ExpiresAt: h.ExpiresAt, Hook: hook,
 	}
 }

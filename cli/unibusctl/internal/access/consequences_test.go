@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/control/record"
 )
 
 // shop is a cluster with the admin root and the room ops, to which tests add what they need.
@@ -47,7 +48,7 @@ func (s *shop) user(h bus.Handle) *bus.UserInfo {
 			return &s.Users[i]
 		}
 	}
-	s.Users = append(s.Users, bus.UserInfo{SignPub: bus.RandomPublicKey(), Handle: h, Role: bus.Member, Status: bus.Active})
+	s.Users = append(s.Users, bus.UserInfo{SignPub: record.RandomPublicKey(), Handle: h, Role: bus.Member, Status: bus.Active})
 	return s.user(h)
 }
 
@@ -109,7 +110,7 @@ func (s *shop) plan(text string, o Options) (Plan, error) {
 	for _, u := range s.Users {
 		text = strings.ReplaceAll(text, "@"+string(u.Handle), u.SignPub.NKey())
 	}
-	text = strings.ReplaceAll(text, "@new", bus.RandomPublicKey().NKey())
+	text = strings.ReplaceAll(text, "@new", record.RandomPublicKey().NKey())
 	f, err := Parse(strings.NewReader("version: 3\n" + strings.TrimPrefix(text, "version: 3\n")))
 	if err != nil {
 		return Plan{}, err
@@ -316,7 +317,7 @@ func TestPlanOfSSOUsers(t *testing.T) {
 		"a new key does not hide the choice": {
 			state: func(s *shop) {
 				s.user("eve")
-				old := bus.UserInfo{SignPub: bus.RandomPublicKey(), Handle: "eve", Role: bus.Member, Status: bus.Revoked}
+				old := bus.UserInfo{SignPub: record.RandomPublicKey(), Handle: "eve", Role: bus.Member, Status: bus.Revoked}
 				s.Users = append(s.Users, old)
 				s.Invites = []bus.InviteInfo{{Status: bus.InviteUsed, UsedBy: &old.SignPub}}
 			},

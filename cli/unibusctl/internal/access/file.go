@@ -18,6 +18,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/internal/wording"
 )
 
@@ -205,16 +206,16 @@ func Parse(r io.Reader) (File, error) {
 
 // parse implements Parse, and also stores the file's YAML tree in root.
 func parse(r io.Reader, root *yaml.Node) (f File, err error) {
-	text, err := bus.ReadAll(r, maxFileBytes)
+	text, err := userfile.ReadAll(r, maxFileBytes)
 	switch {
-	case errors.Is(err, bus.ErrFileTooLarge):
+	case errors.Is(err, userfile.ErrFileTooLarge):
 		return f, bus.E(bus.Invalid, "nothing was changed: the file is larger than %d MiB", maxFileBytes>>20).
 			WithHint("split the file, and pass all the parts to one apply command")
 	case err != nil:
 		return f, bus.E(bus.Invalid, "nothing was changed: cannot read the whole file: %w", err)
 	}
 
-	if text, err = bus.DecodeText("the file", text); err != nil {
+	if text, err = userfile.DecodeText("the file", text); err != nil {
 		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
 	}
 

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/wildcard"
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
+	"unibus.internal/internal/control/natsperm"
 )
 
 // This file has the section tests of an access file.
@@ -218,7 +219,7 @@ func (p *planner) runAccountTest(t Test) {
 		return
 	}
 
-	decision := permissions.CredentialPermissions().DecideIn(p.DeclaredAccounts[t.Account],
+	decision := natsperm.DecideIn(natsperm.ForCredential(permissions), p.DeclaredAccounts[t.Account],
 		bus.SubjectUse{Publish: t.Publish, Subject: t.Subject, Queue: t.Queue})
 
 	// A "cannot subscribe" test is meant to prove that messages are private. So it also fails if a wider subscription
@@ -226,7 +227,7 @@ func (p *planner) runAccountTest(t Test) {
 	isExposed := !t.Allowed && decision.ReceivedThrough != ""
 	if decision.Allowed != t.Allowed || isExposed {
 		verdict := map[bool]string{true: "accepts", false: "refuses"}[decision.Allowed]
-		p.addTestProblem(t, strings.Join(append([]string{"fails: the server " + verdict + " it"}, decision.Remarks()...), ", "))
+		p.addTestProblem(t, strings.Join(append([]string{"fails: the server " + verdict + " it"}, natsperm.Remarks(decision)...), ", "))
 	} else if !t.Allowed {
 		p.noteAccessThroughStreams(t, permissions)
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // stateWithFleet has the admin ann, bob, who reads the durable room jobs, and the host web-1. Its invite is webEntry. The room has
@@ -15,7 +16,7 @@ func stateWithFleet(t *testing.T) State {
 	t.Helper()
 	s := State{Now: testNow, Caller: "ann"}
 	for _, h := range []bus.Handle{"ann", "bob", "web-1"} {
-		s.Users = append(s.Users, bus.UserInfo{SignPub: bus.RandomPublicKey(), Handle: h, Role: bus.Member, Status: bus.Active})
+		s.Users = append(s.Users, bus.UserInfo{SignPub: record.RandomPublicKey(), Handle: h, Role: bus.Member, Status: bus.Active})
 	}
 	s.Users[0].Role = bus.Admin
 	s.Users[2].Invite = "aa"
@@ -286,7 +287,7 @@ func TestPlanTellsTheTruth(t *testing.T) {
 // A file with the key from before a rotation gets the advice to record the new key, and not to rotate back.
 func TestReplacedKeyIsExplained(t *testing.T) {
 	s := stateWithFleet(t)
-	old := bus.UserInfo{SignPub: bus.RandomPublicKey(), Handle: "bob", Role: bus.Member, Status: bus.Revoked}
+	old := bus.UserInfo{SignPub: record.RandomPublicKey(), Handle: "bob", Role: bus.Member, Status: bus.Revoked}
 	s.Users = append(s.Users, old)
 	got := planReport("users: {bob: {key: "+old.SignPub.NKey()+"}}", s, Options{})
 	if !strings.HasSuffix(got, "write key: "+s.Users[1].SignPub.NKey()) {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // describePlan returns the steps, their commands for confirming and the notes of a file's plan, or its error.
@@ -29,7 +30,7 @@ func describePlan(t *testing.T, state State, file string) string {
 // A plan knows the limits of former members, also those of an earlier key, and gives nothing to a host that it cannot identify.
 func TestPlanOfReturningMembers(t *testing.T) {
 	newUser := func(h bus.Handle, status bus.Status, age time.Duration) bus.UserInfo {
-		return bus.UserInfo{SignPub: bus.RandomPublicKey(), Handle: h, Role: bus.Member, Status: status, CreatedAt: testNow.Add(-age)}
+		return bus.UserInfo{SignPub: record.RandomPublicKey(), Handle: h, Role: bus.Member, Status: status, CreatedAt: testNow.Add(-age)}
 	}
 	member := func(u bus.UserInfo, status bus.MembershipStatus, role bus.RoomRole, patterns ...string) bus.MemberInfo {
 		m := bus.MemberInfo{SignPub: u.SignPub, Handle: u.Handle, UserStatus: u.Status, Status: status, Role: role}

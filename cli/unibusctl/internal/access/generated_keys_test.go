@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // generate_key adds a machine without an invite. A later run recognizes that machine, and does not take over another
@@ -14,7 +15,7 @@ func TestGenerateKey(t *testing.T) {
 	s.Users = append(s.Users,
 		bus.UserInfo{SignPub: generateKey(), Handle: "done", Role: bus.Member, Status: bus.Active, Machine: true},
 		bus.UserInfo{SignPub: generateKey(), Handle: "half", Role: bus.Member, Status: bus.Active},
-		bus.UserInfo{SignPub: bus.RandomPublicKey(), Handle: "host", Role: bus.Member, Status: bus.Active, Machine: true})
+		bus.UserInfo{SignPub: record.RandomPublicKey(), Handle: "host", Role: bus.Member, Status: bus.Active, Machine: true})
 	for entry, want := range map[string]string{
 		"web: {generate_key: true, machine: true}":                  "add user web as member, with a key that nobody holds; mark web as a machine; ",
 		"done: {generate_key: true, machine: true}":                 "",

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/ssorule"
 )
 
 // warnOfGroupLosses warns about grants that a member of two single sign-on groups doesn't get in full, because the
@@ -12,7 +13,7 @@ import (
 func (p *planner) warnOfGroupLosses(have, want bus.SSOSettings) {
 	const maxWarnings = 20
 	isNew := func(loss bus.GroupLoss, groups []string) bool {
-		return !slices.ContainsFunc(have.LossesOf(groups), func(old bus.GroupLoss) bool { return old.String() == loss.String() })
+		return !slices.ContainsFunc(ssorule.LossesOf(have, groups), func(old bus.GroupLoss) bool { return old.String() == loss.String() })
 	}
 
 	var losses []string
@@ -27,7 +28,7 @@ func (p *planner) warnOfGroupLosses(have, want bus.SSOSettings) {
 	// Start with the losses of people who have actually signed in.
 	for _, username := range p.ssoUsers() {
 		identity := p.existingUsers[username].Account
-		for _, loss := range want.LossesOf(identity.Groups) {
+		for _, loss := range ssorule.LossesOf(want, identity.Groups) {
 			if identity.BelongsTo(want) && isNew(loss, identity.Groups) { // BelongsTo: the user signed in with the provider in want
 				add(loss.String(), string(username))
 			}
@@ -35,7 +36,7 @@ func (p *planner) warnOfGroupLosses(have, want bus.SSOSettings) {
 	}
 
 	// Then add what a member of any pair of groups would lose.
-	for loss := range want.LossesOfPairs() {
+	for loss := range ssorule.LossesOfPairs(want) {
 		if len(losses) > maxWarnings {
 			break
 		}

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/natsperm"
 )
 
 // Hosts that a reusable invite has enrolled come and go without anybody editing the file. So export omits them and pruning
@@ -72,7 +73,7 @@ func (s State) hostsToOmit() map[bus.UserKey]bool {
 // inviteGives reports whether g, a grant of u, is no more than u's reusable invite gives.
 func (s State) inviteGives(u bus.UserInfo, g bus.GrantInfo) bool {
 	gives := func(granted bus.AccountAccess) bool {
-		return granted.Account == g.Account && granted.For(u.Handle).Includes(g.AccountRights)
+		return granted.Account == g.Account && natsperm.Includes(granted.For(u.Handle), g.AccountRights)
 	}
 	return u.Invite != "" && slices.ContainsFunc(s.Invites, func(i bus.InviteInfo) bool {
 		return i.ID == u.Invite && slices.ContainsFunc(i.Accounts, gives)

@@ -6,14 +6,15 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // The installation site has moved into the account app, with worker and device. A file is refused if it would join another
 // installation with that one, and a later plan for site ends the access of those whom it lacks.
 func TestInstallationsStayApart(t *testing.T) {
 	s, keys := testState(t)
-	device := bus.RandomPublicKey()
-	formerKey := bus.RandomPublicKey()
+	device := record.RandomPublicKey()
+	formerKey := record.RandomPublicKey()
 	s.Users = append(s.Users,
 		bus.UserInfo{SignPub: generateKey(keyPrefixOf("site")...), Handle: "worker", Role: bus.Member, Status: bus.Active, Machine: true},
 		bus.UserInfo{SignPub: formerKey, Handle: "device", Role: bus.Member, Status: bus.Revoked, Machine: true},

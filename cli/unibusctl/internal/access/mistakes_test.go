@@ -8,11 +8,12 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 func fleetState(topics *bus.TopicPermissions) State {
-	host := bus.UserInfo{SignPub: bus.RandomPublicKey(), Handle: "web-1", Role: bus.Member, Status: bus.Active}
-	admin := bus.UserInfo{SignPub: bus.RandomPublicKey(), Handle: "ann", Role: bus.Admin, Status: bus.Active}
+	host := bus.UserInfo{SignPub: record.RandomPublicKey(), Handle: "web-1", Role: bus.Member, Status: bus.Active}
+	admin := bus.UserInfo{SignPub: record.RandomPublicKey(), Handle: "ann", Role: bus.Admin, Status: bus.Active}
 	return State{Now: time.Now(), Users: []bus.UserInfo{admin, host}, Rooms: []bus.RoomDetail{{
 		Room: "fleet", Status: bus.RoomActive,
 		Members: []bus.MemberInfo{{

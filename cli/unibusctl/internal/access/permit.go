@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	rules "unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -74,9 +75,9 @@ func (p *planner) checkDelegation(caller bus.UserInfo, delegation rules.Delegati
 }
 
 // recordOf returns the part of u's record on which delegation depends.
-func recordOf(u bus.UserInfo) bus.User {
-	return bus.User{
-		V: bus.UserVersion, Key: u.SignPub, Handle: u.Handle, Role: ownRole(u), Status: u.Status, ExpiresAt: u.ExpiresAt, Account: u.Account,
+func recordOf(u bus.UserInfo) record.User {
+	return record.User{
+		V: record.UserVersion, Key: u.SignPub, Handle: u.Handle, Role: ownRole(u), Status: u.Status, ExpiresAt: u.ExpiresAt, Account: u.Account,
 	}
 }
 

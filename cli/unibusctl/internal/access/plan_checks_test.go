@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 func TestPlanCountsQueues(t *testing.T) {
@@ -37,11 +38,11 @@ func TestRenewedHookIsCountedOnce(t *testing.T) {
 		wantSteps        int
 		wantProblem      string
 	}{
-		"a full room":         {existing: bus.HooksPerRoom, listed: bus.HooksPerRoom, wantSteps: 1},
-		"a new hook fills it": {existing: bus.HooksPerRoom - 1, listed: bus.HooksPerRoom, wantSteps: 2},
+		"a full room":         {existing: record.HooksPerRoom, listed: record.HooksPerRoom, wantSteps: 1},
+		"a new hook fills it": {existing: record.HooksPerRoom - 1, listed: record.HooksPerRoom, wantSteps: 2},
 		"one hook too many": {
-			existing: bus.HooksPerRoom, listed: bus.HooksPerRoom + 1,
-			wantProblem: fmt.Sprintf("would have %d hooks", bus.HooksPerRoom+1),
+			existing: record.HooksPerRoom, listed: record.HooksPerRoom + 1,
+			wantProblem: fmt.Sprintf("would have %d hooks", record.HooksPerRoom+1),
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	rules "unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/hook"
 	"unibus.internal/internal/wording"
 )
@@ -63,8 +64,8 @@ func (p *planner) planHooks(roomID bus.RoomID, want Room) {
 		// Check the room's limit. A hook that only gets a new secret was counted above, among the existing ones.
 		if !isSecretLost {
 			hookCount++
-			if hookCount > bus.HooksPerRoom {
-				p.addProblem("room %s would have %d hooks, but the limit is %d", roomID, hookCount, bus.HooksPerRoom)
+			if hookCount > record.HooksPerRoom {
+				p.addProblem("room %s would have %d hooks, but the limit is %d", roomID, hookCount, record.HooksPerRoom)
 			}
 		}
 

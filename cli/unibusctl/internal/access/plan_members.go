@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/ssorule"
 )
 
 // This file plans the steps that make a user's membership in a room match their entry in an access file.
@@ -135,11 +136,11 @@ func (p *planner) plannedGroupRole(roomID bus.RoomID, username bus.Handle, curre
 	var role bus.RoomRole
 	switch identity := p.users[username].Account; {
 	case p.changedSSO != nil && identity != nil && identity.BelongsTo(*p.changedSSO):
-		role = p.changedSSO.RoomsOf(identity.Groups)[roomID]
+		role = ssorule.RoomsOf(*p.changedSSO, identity.Groups)[roomID]
 	case current.isByGroup: // nothing in the plan changes it
 		return current.permanentRole()
 	case p.changedSSO == nil && identity != nil && identity.BelongsTo(p.SSO):
-		role = p.SSO.RoomsOf(identity.Groups)[roomID]
+		role = ssorule.RoomsOf(p.SSO, identity.Groups)[roomID]
 	}
 
 	if role == bus.Owner && current.topics != nil { // an owner cannot be limited

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/ssorule"
 )
 
 // This file asks the cluster what the steps of a plan would do. The cluster runs them on a copy of its records, with
@@ -201,5 +202,5 @@ func roomsNamedBy(change bus.PlannedChange) (ids []bus.RoomID) {
 
 // countGroupAccess returns how many rooms and accounts u's single sign-on groups give under settings.
 func countGroupAccess(settings bus.SSOSettings, u bus.UserInfo) int {
-	return len(settings.RoomsOf(u.Account.Groups)) + len(settings.AccountsOf(u.Account.Groups))
+	return len(ssorule.RoomsOf(settings, u.Account.Groups)) + len(ssorule.AccountsOf(settings, u.Account.Groups))
 }

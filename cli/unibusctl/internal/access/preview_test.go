@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // A large plan is previewed in several requests. Each of them has the new rooms of its users, even if another has the
@@ -15,11 +16,11 @@ func TestLargePlanIsPreviewedInParts(t *testing.T) {
 	const userCount = 2*maxUsersPerPreview + 1
 	var users, members strings.Builder
 	for i := range userCount {
-		fmt.Fprintf(&users, "u%04d: {key: %s}, ", i, bus.RandomPublicKey().NKey())
+		fmt.Fprintf(&users, "u%04d: {key: %s}, ", i, record.RandomPublicKey().NKey())
 		fmt.Fprintf(&members, "u%04d: reader, ", i)
 	}
 	file := fmt.Sprintf("users: {%s root: {}, zoe: {key: @new, role: admin}}\nrooms: {lab: {members: {%s zoe: owner}}}", &users, &members)
-	f, err := Parse(strings.NewReader("version: 3\n" + strings.ReplaceAll(file, "@new", bus.RandomPublicKey().NKey())))
+	f, err := Parse(strings.NewReader("version: 3\n" + strings.ReplaceAll(file, "@new", record.RandomPublicKey().NKey())))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/natsperm"
 )
 
 // Invite is one reusable invite's entry in an access file. An entry has no name: it matches the invite that gives the same access.
@@ -155,7 +156,7 @@ func grantsSameAccess(existing bus.InviteInfo, want bus.NewInvite) bool {
 		return a.Room == b.Room && a.Role == b.Role && a.Topics.Includes(b.Topics) && b.Topics.Includes(a.Topics)
 	}
 	isSameAccount := func(a, b bus.AccountAccess) bool {
-		return a.Account == b.Account && a.Includes(b.AccountRights) && b.Includes(a.AccountRights)
+		return a.Account == b.Account && natsperm.Includes(a.AccountRights, b.AccountRights) && natsperm.Includes(b.AccountRights, a.AccountRights)
 	}
 
 	// Access is the duration of a host's access after it joins, and Until is a fixed end time.

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // This file hands over the secrets that steps create. The cluster shows each only once.
@@ -52,7 +53,7 @@ func (a *applier) reportHook(created *bus.HookCreated) error {
 	withSecret := appliedHook{Room: created.Hook.Room, Name: created.Hook.Name, Secret: created.Secret}
 	if created.Hook.Signed {
 		withSecret.SignedPath = "/hooks/" + string(created.Hook.Handle)
-		withSecret.SigningSecret = bus.HookSigningKey(created.Secret)
+		withSecret.SigningSecret = record.HookSigningKey(created.Secret)
 	}
 
 	if a.Secrets != nil {

@@ -7,6 +7,8 @@ import (
 
 	"unibus.internal/bus"
 	rules "unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/natsperm"
+	"unibus.internal/internal/control/record"
 )
 
 // This file has the oracle of TestGrantSequences: what the auth service would mint, tried with sample subjects. It compares sets of
@@ -83,7 +85,7 @@ type oracle map[string]abilities
 func (o oracle) try(r bus.AccountRights, limit bus.ConnectionLimit) abilities {
 	key := r.String()
 	if o[key] == 0 {
-		o[key] = trySamples(r.CredentialPermissions())
+		o[key] = trySamples(natsperm.ForCredential(r))
 	}
 	if limit == 0 {
 		return o[key] | mayConnectOften
@@ -117,7 +119,7 @@ const forGood = len(future{})
 func hoursAfter(now time.Time, hours int) time.Time { return now.Add(time.Duration(hours) * time.Hour) }
 
 // mint returns the future of u, and the hour in which a credential of now ends.
-func (o oracle) mint(u bus.User, now time.Time) (f future, term int) {
+func (o oracle) mint(u record.User, now time.Time) (f future, term int) {
 	term = forGood
 	for hour := range f {
 		part, _ := (&rules.Access{User: u}).ForLogin(rules.Login{Account: "shop"}, hoursAfter(now, hour))

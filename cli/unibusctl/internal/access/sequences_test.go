@@ -15,6 +15,7 @@ import (
 	rules "unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -47,7 +48,7 @@ func TestGrantSequences(t *testing.T) {
 // A story is a user after some steps, with what the test remembers of them.
 type story struct {
 	path string
-	user bus.User
+	user record.User
 	now  time.Time
 
 	former abilities // the most that they have had apart from exceptions
@@ -117,7 +118,7 @@ func (g grantStep) change(now time.Time) bus.GrantChange {
 		if !g.replaces {
 			g.rights.Mode = bus.AccountPatterns
 		}
-		c = bus.ChangeRights(&g.rights, g.replaces)
+		c = record.ChangeRights(&g.rights, g.replaces)
 	}
 	c.MaxConnections, c.Expires = g.limit, g.hours != 0
 	if c.Expires && g.hours != forGood {
@@ -172,7 +173,7 @@ func (s *search) fail(at story, format string, args ...any) {
 
 // begin returns a member of a group, or for "" a user without single sign-on.
 func (s *search) begin(group string) story {
-	first := story{path: "ann", user: bus.User{Key: bus.RandomPublicKey(), Handle: "ann", Status: bus.Active}, now: testNow, term: forGood}
+	first := story{path: "ann", user: record.User{Key: record.RandomPublicKey(), Handle: "ann", Status: bus.Active}, now: testNow, term: forGood}
 	if group == "" {
 		return first
 	}
@@ -233,7 +234,7 @@ func (s *search) take(was story, words string, e accesstest.GrantEvent) (story, 
 	}
 	is.user = u
 	is.minted, is.term = s.mint(u, is.now)
-	is.alone, _ = s.mint(u.WithAccountGrants(slices.DeleteFunc(slices.Clone(u.AccountGrants()), bus.AccountGrant.IsByGroup)), is.now)
+	is.alone, _ = s.mint(u.WithAccountGrants(slices.DeleteFunc(slices.Clone(u.AccountGrants()), record.AccountGrant.IsByGroup)), is.now)
 	is.isException = was.isException && is.term != forGood
 	is.former |= is.minted[forGood-1]
 	if lasting := is.alone[forGood-1]; lasting != 0 {
@@ -353,7 +354,7 @@ func (s *search) grant(was story, step grantStep) story {
 // replaceCredential has credential create --replace --account shop checked, whose grant is then one of grantSteps. rights may be nil.
 func (s *search) replaceCredential(was story, rights *bus.AccountRights) story {
 	machine := was.user
-	machine.V, machine.Role, machine.Machine = bus.UserVersion, bus.Member, true
+	machine.V, machine.Role, machine.Machine = record.UserVersion, bus.Member, true
 	table := rules.NewTable(rules.Keep{})
 	table.Put(stream.Record{Key: machine.Key.Hex(), Revision: 1, Value: s.encode(machine)})
 	setup := bus.MachineSetup{Handle: machine.Handle, Replace: true, Accounts: []bus.AppAccount{"shop"}, Rights: rights}

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/ssorule"
 )
 
 // This file looks up and compares what the single sign-on groups give.
@@ -26,7 +27,7 @@ func groupPermissions(settings bus.SSOSettings, u bus.UserInfo, account bus.AppA
 	if u.Account == nil || !u.Account.BelongsTo(settings) { // u.Account is the user's single sign-on identity, which must be from this provider
 		return bus.AccountRights{}, false
 	}
-	for _, granted := range settings.AccountsOf(u.Account.Groups) {
+	for _, granted := range ssorule.AccountsOf(settings, u.Account.Groups) {
 		if granted.Account == account {
 			return granted.For(u.Handle), true // fills in the username placeholder
 		}

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/natsperm"
 )
 
 // describeSSOGains returns a line for each way in which changing the single sign-on settings from current to want may
@@ -68,7 +69,9 @@ func describeGroupGains(current bus.SSOSettings, want bus.SSOGroup) (gains []str
 	}
 
 	for _, a := range want.Accounts {
-		if !slices.ContainsFunc(before.Accounts, func(old bus.AccountAccess) bool { return old.Account == a.Account && old.Includes(a.AccountRights) }) {
+		if !slices.ContainsFunc(before.Accounts, func(old bus.AccountAccess) bool {
+			return old.Account == a.Account && natsperm.Includes(old.AccountRights, a.AccountRights)
+		}) {
 			gains = append(gains, fmt.Sprintf("group %s gets account %s: %s", want.Group, a.Account, a.AccountRights))
 		}
 	}

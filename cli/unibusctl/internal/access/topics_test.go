@@ -6,12 +6,13 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // An access file changes a member's topics only if it names them.
 func TestPlanOfTopics(t *testing.T) {
-	host := bus.UserInfo{SignPub: bus.RandomPublicKey(), Handle: "web-1", Role: bus.Member, Status: bus.Active}
-	admin := bus.UserInfo{SignPub: bus.RandomPublicKey(), Handle: "ann", Role: bus.Admin, Status: bus.Active}
+	host := bus.UserInfo{SignPub: record.RandomPublicKey(), Handle: "web-1", Role: bus.Member, Status: bus.Active}
+	admin := bus.UserInfo{SignPub: record.RandomPublicKey(), Handle: "ann", Role: bus.Admin, Status: bus.Active}
 	state := State{Now: time.Now(), Users: []bus.UserInfo{admin, host}, Rooms: []bus.RoomDetail{{
 		Room: "fleet", Status: bus.RoomActive,
 		Members: []bus.MemberInfo{{

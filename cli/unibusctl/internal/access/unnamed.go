@@ -5,6 +5,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/natsperm"
 )
 
 // This file finds the entries that the cluster would reject for giving access that they don't name, so that apply stops
@@ -30,7 +31,7 @@ func (p *planner) checkGrantIsNamed(key grantKey, current, want bus.GrantInfo) {
 	// An entry may narrow the current permissions for as long as they last, or renew them.
 	var held []bus.AccountRights
 	endsInTime := want.Limited || (hasOwnGrant && !expiresBefore(current.ExpiresAt, want.ExpiresAt))
-	if endsInTime || (current.Account != "" && want.Includes(current.AccountRights)) {
+	if endsInTime || (current.Account != "" && natsperm.Includes(want.AccountAccess.AccountRights, current.AccountRights)) {
 		held = append(held, current.AccountRights)
 	}
 	p.checkAccessIsNamed(key.account, holder, want.AccountRights, held...)

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/wording"
 )
 
@@ -150,7 +151,7 @@ func describeKnownCredentials(known bus.Credentials) (notes []Note) {
 		}
 		if hook.SeenOnlyOld {
 			warn("", "%s an old secret of %s %s of room %s. It has been renewed, and that secret stops working at %s", howKnown, kind,
-				hook.Name, hook.Room, wording.FormatTime(bus.OldSecretEnd(hook)))
+				hook.Name, hook.Room, wording.FormatTime(record.OldSecretEnd(hook)))
 			continue
 		}
 		warn(renewHookCommand(hook), "%s the secret of %s %s of room %s, which stays valid. Replace it", howKnown, kind, hook.Name, hook.Room)

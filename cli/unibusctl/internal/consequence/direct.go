@@ -9,6 +9,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/selftest"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/record"
 )
 
 // DescribeDirect warns about the keys, tokens, invites and other credentials that operators created with --direct
@@ -62,13 +63,13 @@ func DescribeDirect(state access.State, invites []bus.InviteInfo) []Note {
 
 // isTestUser reports whether u is a short-lived member that unibusctl created to test the cluster. It checks more than
 // the username, because anybody with the ops seed can give such a name to a user of their own.
-func isTestUser(u bus.User, now time.Time) bool {
+func isTestUser(u record.User, now time.Time) bool {
 	return selftest.IsUser(string(u.Handle)) && u.Role == bus.Member && u.ExpiresAt != nil && u.ExpiresAt.Before(now.Add(time.Hour))
 }
 
 // isDirectKey reports whether an operator registered u's key with --direct. It follows the user's own key rotations
 // back to the first key, because anybody who had a former key could have made those rotations.
-func isDirectKey(state access.State, u bus.User) bool {
+func isDirectKey(state access.State, u record.User) bool {
 	for seen := map[bus.UserKey]bool{}; access.IsSelfRotated(u) && !seen[u.Key]; u, _, _ = state.User(*u.Rotates) {
 		seen[u.Key] = true
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/impact"
 )
 
 // Edit simulates a change to a user's access, without making it on the cluster. It must not modify the entries of a
@@ -15,7 +16,7 @@ type Edit func(a *bus.UserAccess)
 func Predict(before bus.UserAccess, edit Edit, now time.Time) bus.Consequences {
 	after := before
 	edit(&after)
-	return bus.ConsequencesOf(before, after, now)
+	return impact.ConsequencesOf(before, after, now)
 }
 
 // Revoke is the Edit of user revoke.

@@ -5,11 +5,12 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // A return to the groups ends a token only if no group gives its account.
 func TestFollowGroupsEndsTokens(t *testing.T) {
-	key := bus.RandomPublicKey()
+	key := record.RandomPublicKey()
 	shop := bus.AccountAccess{Account: "shop", Mode: bus.AccountFull}
 	for hasGroup, want := range map[bool]int{true: 0, false: 1} {
 		before := bus.UserAccess{

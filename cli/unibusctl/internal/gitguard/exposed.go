@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 )
 
 const (
@@ -124,6 +125,6 @@ func containsSecret(file string) bool {
 
 	// ReadText would reject a binary file, which may contain a secret too. Without its NUL bytes, a secret in UTF-16 is
 	// found even if the file has no byte order mark.
-	data, err := bus.ReadFile(file, maxSecretBytes)
-	return err == nil && bus.ContainsSecret(strings.ReplaceAll(string(bus.NormalizeText(data)), "\x00", ""))
+	data, err := userfile.ReadFile(file, maxSecretBytes)
+	return err == nil && bus.ContainsSecret(strings.ReplaceAll(string(userfile.NormalizeText(data)), "\x00", ""))
 }

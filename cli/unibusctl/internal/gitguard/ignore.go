@@ -12,7 +12,7 @@ import (
 	"slices"
 	"strings"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
@@ -68,18 +68,18 @@ func Protect(inventory string, secrets Secrets) error {
 	}
 
 	file := filepath.Join(dir, ignoreFile)
-	text, err := bus.ReadFile(file, bus.MaxFileSize)
+	text, err := userfile.ReadFile(file, userfile.MaxFileSize)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("cannot set up the .gitignore that keeps the keys out of Git: %w", err)
 	}
-	lines := strings.Split(string(bus.NormalizeText(text)), "\n")
+	lines := strings.Split(string(userfile.NormalizeText(text)), "\n")
 
 	// Choose the patterns, and the comment line to put above them. Start with the deny list.
 	sharedFiles := []string{inventory, inventory + applied.SeenSuffix, inventory + nodeconf.FormedSuffix} // the inventory, and its records of the nodes' state
 	header := denyListHeader
 	patterns := append(ignorePatterns(dir, "/", secrets.Made), tempFilePatterns...)
 	switch {
-	case bytes.Contains(bus.NormalizeText(text), []byte(allowListHeader)) && slices.Contains(lines, ignoreAll):
+	case bytes.Contains(userfile.NormalizeText(text), []byte(allowListHeader)) && slices.Contains(lines, ignoreAll):
 		// The file is an allow list already, written for another inventory in this directory. Just allow this
 		// inventory's files too.
 		header = "# Another inventory."

@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/wildcard"
+	"unibus.internal/internal/control/natsperm"
 )
 
 // anyToken stands for a subject token that no permission mentions. Permissions can't contain these braces.
@@ -21,7 +22,7 @@ type client struct {
 }
 
 func newClient(permissions bus.AccountRights, user bus.Handle, strictWildcards bool) client {
-	c := client{SubjectPermissions: permissions.CredentialPermissions(), ownInbox: "_INBOX." + string(user) + ".>", strictWildcards: strictWildcards}
+	c := client{SubjectPermissions: natsperm.ForCredential(permissions), ownInbox: "_INBOX." + string(user) + ".>", strictWildcards: strictWildcards}
 	if permissions.Inbox != "" {
 		c.ownInbox = permissions.Inboxes()
 	}
@@ -93,7 +94,7 @@ func sampleSubjects(permissions bus.SubjectPatterns, filter string) (samples []s
 func (c client) canPublish(filters ...string) Verdict {
 	for _, filter := range filters {
 		for _, subject := range sampleSubjects(c.Publish, filter) {
-			if c.Decide(bus.SubjectUse{Publish: true, Subject: subject}).Allowed {
+			if natsperm.Decide(c.SubjectPermissions, bus.SubjectUse{Publish: true, Subject: subject}).Allowed {
 				return Yes
 			}
 		}
@@ -132,7 +133,7 @@ func (c client) canCallAPIWithFilter(endpoint, subject string) Verdict {
 func (c client) canReceive(filter string) (v Verdict) {
 	for _, subject := range sampleSubjects(c.Subscribe, filter) {
 		isDelivered := func(strictWildcards bool) bool {
-			decision := c.DecideIn(bus.AppAccountInfo{StrictWildcards: strictWildcards}, bus.SubjectUse{Subject: subject})
+			decision := natsperm.DecideIn(c.SubjectPermissions, bus.AppAccountInfo{StrictWildcards: strictWildcards}, bus.SubjectUse{Subject: subject})
 			return decision.Allowed || decision.ReceivedThrough != ""
 		}
 
@@ -167,7 +168,7 @@ func (c client) inboxPrefix() string {
 		isInbox := hasTailWildcard && strings.HasPrefix(prefix, "_INBOX") && !strings.ContainsAny(prefix, "* ")
 
 		// Try a typical reply subscription under this prefix.
-		if isInbox && c.Decide(bus.SubjectUse{Subject: prefix + "." + anyToken + ".*"}).Allowed {
+		if isInbox && natsperm.Decide(c.SubjectPermissions, bus.SubjectUse{Subject: prefix + "." + anyToken + ".*"}).Allowed {
 			return prefix
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/natsperm"
 )
 
 // Warnings returns a warning for each part of the permissions that may not do what its author expects. That includes
@@ -32,7 +33,7 @@ func Warnings(permissions bus.AccountRights) (warnings []string) {
 	for _, pattern := range permissions.Subscribe.Deny {
 		add(joinedSubjectsWarning(pattern, "denies"))
 	}
-	return append(warnings, permissions.Warnings()...)
+	return append(warnings, natsperm.Warnings(permissions)...)
 }
 
 // ForeignWildcardWarning returns a warning if subject contains a wildcard of MQTT or AMQP, and otherwise "".

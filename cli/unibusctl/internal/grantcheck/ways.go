@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/wildcard"
+	"unibus.internal/internal/control/natsperm"
 )
 
 // This file lists the ways to read, write and delete messages within one account, the most direct ones first.
@@ -200,7 +201,7 @@ func (s streamPart) byConsuming(c client, consumer consumer, getsReplies Verdict
 	// For a push consumer, the client must receive its deliver subject. That is certain only if it may also join the
 	// consumer's queue group.
 	if deliverSubject := consumer.Config.DeliverSubject; deliverSubject != "" {
-		mayJoinGroup := c.Decide(bus.SubjectUse{Subject: deliverSubject, Queue: consumer.Config.DeliverGroup}).Allowed
+		mayJoinGroup := natsperm.Decide(c.SubjectPermissions, bus.SubjectUse{Subject: deliverSubject, Queue: consumer.Config.DeliverGroup}).Allowed
 		answer.keepBest(c.byReceiving(how, deliverSubject), yesOrPossibly(mayJoinGroup))
 		return answer
 	}

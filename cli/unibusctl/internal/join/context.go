@@ -11,6 +11,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/internal/wording"
@@ -30,8 +32,8 @@ type NATSContext struct {
 
 // SetRoomPrefixes sets the inbox prefix and the JetStream API prefix that a client needs to connect as the user with the given key.
 func (n *NATSContext) SetRoomPrefixes(key bus.UserKey) {
-	n.InboxPrefix = bus.InboxPrefix(key)
-	n.APIPrefix = bus.JetStreamPrefix(key)
+	n.InboxPrefix = protocol.InboxPrefix(key)
+	n.APIPrefix = protocol.JetStreamPrefix(key)
 }
 
 // SetPrefixesFor sets the inbox and JetStream API prefixes that a client needs to connect as user u. They depend on
@@ -67,14 +69,14 @@ func RotateContexts(con Console, oldKey, newKey bus.UserKey) (names []string, er
 	for _, entry := range entries {
 		path := filepath.Join(dir, entry.Name())
 		name, isContext := strings.CutSuffix(entry.Name(), ".json")
-		data, err := bus.ReadText(path)
+		data, err := userfile.ReadText(path)
 		var fields map[string]any
-		if !isContext || err != nil || json.Unmarshal(data, &fields) != nil || fields["inbox_prefix"] != bus.InboxPrefix(oldKey) {
+		if !isContext || err != nil || json.Unmarshal(data, &fields) != nil || fields["inbox_prefix"] != protocol.InboxPrefix(oldKey) {
 			continue
 		}
 
-		fields["inbox_prefix"] = bus.InboxPrefix(newKey)
-		fields["jetstream_api_prefix"] = bus.JetStreamPrefix(newKey)
+		fields["inbox_prefix"] = protocol.InboxPrefix(newKey)
+		fields["jetstream_api_prefix"] = protocol.JetStreamPrefix(newKey)
 		if data, err = json.MarshalIndent(fields, "", "  "); err == nil {
 			err = localfile.Replace(path, append(data, '\n'), 0o600)
 		}
@@ -97,7 +99,7 @@ func (n NATSContext) Write(con Console, owner, name string, makeDefault bool) (c
 	// Make the paths of the key file and the CA file absolute, so that the context works from any directory.
 	for _, filePath := range []*string{&n.NKey, &n.CA} {
 		// The CA can also be a keyword for the system's CAs, which the nats CLI uses if the field is empty.
-		if filePath == &n.CA && n.CA == bus.SystemCA {
+		if filePath == &n.CA && n.CA == protocol.SystemCA {
 			n.CA = ""
 			continue
 		}
@@ -180,7 +182,7 @@ func (n NATSContext) wouldChangeUser(con Console, label string) bool {
 
 // readContext reads a context from the configuration directory of the nats CLI. ok is false if it is missing or unreadable.
 func readContext(dir, name string) (n NATSContext, ok bool) {
-	data, err := bus.ReadText(filepath.Join(dir, "context", name+".json"))
+	data, err := userfile.ReadText(filepath.Join(dir, "context", name+".json"))
 	if err == nil {
 		err = json.Unmarshal(data, &n)
 	}

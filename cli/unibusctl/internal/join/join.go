@@ -25,6 +25,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
@@ -167,7 +169,7 @@ func (s *Session) ResolveCA() error {
 
 		// The keyword for the system's CAs isn't a file that could be copied into the profile, so store the keyword
 		// itself.
-		if s.CA == bus.SystemCA {
+		if s.CA == protocol.SystemCA {
 			s.Profile.CA = s.CA
 		}
 		_, err := sys.TLSConfig(s.CA)
@@ -207,11 +209,11 @@ func Fingerprint(cert *x509.Certificate) string {
 // certificate from a node over an unverified connection. It accepts the certificate only if it matches the fingerprint
 // and has signed the server's certificate.
 func (s *Session) SaveCA(ctx context.Context) error {
-	if s.CA == bus.SystemCA {
+	if s.CA == protocol.SystemCA {
 		return s.makeProfileDir()
 	}
 	if s.CA != "" {
-		data, err := bus.ReadCA(s.CA)
+		data, err := userfile.ReadCA(s.CA)
 		if err != nil {
 			return bus.E(bus.Invalid, "the CA file cannot be read: %w", err)
 		}
@@ -261,8 +263,8 @@ func (s *Session) SaveCA(ctx context.Context) error {
 func (s *Session) writeCA(data []byte) error {
 	// --profile may name one of the user's own directories, where ca.crt is a common file name. Don't overwrite a
 	// different file there, unless the directory is already a profile.
-	existing, err := bus.ReadFile(s.Profile.CA, bus.MaxFileSize) // the file may be binary
-	isOtherFile := err == nil && !bytes.Equal(bus.NormalizeText(existing), data)
+	existing, err := userfile.ReadFile(s.Profile.CA, userfile.MaxFileSize) // the file may be binary
+	isOtherFile := err == nil && !bytes.Equal(userfile.NormalizeText(existing), data)
 	if isOtherFile && filepath.Dir(s.Profile.Dir) != client.ProfilesDir(s.Getenv) {
 		if _, err := client.OpenProfile(s.Getenv, s.Profile.Dir); err != nil {
 			return bus.E(bus.Conflict, "file %s already exists, and is not the CA of this cluster",
@@ -344,7 +346,7 @@ func findPinnedCA(chain []*x509.Certificate, u *url.URL, pin string, now time.Ti
 		_, err := chain[0].Verify(x509.VerifyOptions{Roots: roots, DNSName: u.Hostname(), CurrentTime: now})
 
 		// Report problems such as an expired certificate separately from a wrong signature.
-		if certErr := bus.CertificateError(u.String(), err); certErr != nil && !errors.As(err, new(x509.UnknownAuthorityError)) {
+		if certErr := userfile.CertificateError(u.String(), err); certErr != nil && !errors.As(err, new(x509.UnknownAuthorityError)) {
 			return nil, certErr.WithHint("check this host's clock. If it is correct, tell the person who invited you")
 		}
 		if err != nil {

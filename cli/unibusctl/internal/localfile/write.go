@@ -7,6 +7,7 @@ import (
 	"os"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 )
 
 // Write writes data to path atomically, so that neither a reader nor a crash can see a partial file. The exception
@@ -41,7 +42,7 @@ func ReplaceSecret(path string, data []byte) error {
 func writeFileAtomic(path string, data []byte, mode fs.FileMode, force bool, prepare func(*PendingFile)) error {
 	// A file that is a mount point, as in a container, can't be replaced by a rename, so it is overwritten in place.
 	if force {
-		if isMount, err := bus.OverwriteMount(path, data); isMount {
+		if isMount, err := userfile.OverwriteMount(path, data); isMount {
 			return err
 		}
 	}

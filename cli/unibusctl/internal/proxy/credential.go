@@ -15,6 +15,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/userfile"
+	"unibus.internal/internal/control/record"
 )
 
 // Login says which nodes the proxy connects to, and as which user. Its files are read again for each connection.
@@ -38,7 +40,7 @@ type credential struct {
 // load reads the credential or token file and the CA. The addresses and CA in l override those in a credential.
 func (l Login) load() (cred credential, err error) {
 	path := cmp.Or(l.CredentialFile, l.TokenFile)
-	text, err := bus.ReadSecret(path)
+	text, err := userfile.ReadSecret(path)
 	if err != nil {
 		return cred, err
 	}
@@ -62,7 +64,7 @@ func (l Login) load() (cred credential, err error) {
 	}
 
 	cred.account = l.Account
-	cred.roots, err = bus.LoadRootCAs(cmp.Or(l.CA, profile.CA))
+	cred.roots, err = userfile.LoadRootCAs(cmp.Or(l.CA, profile.CA))
 	return cred, err
 }
 
@@ -90,10 +92,10 @@ func parseToken(text []byte) (string, error) {
 		return "", errors.New("the file is empty, but should contain a token")
 	case bus.ContainsCredential(token):
 		return "", errors.New("the file contains a credential rather than a token: pass it with --credential")
-	case !isLoginToken && !bus.IsWorkloadToken(token):
+	case !isLoginToken && !record.IsWorkloadToken(token):
 		return "", errors.New("the file contains neither a login token nor a platform's token (a JWT, such as from Kubernetes)")
-	case len(token) > bus.MaxWorkloadTokenSize:
-		return "", fmt.Errorf("the token is %d bytes long, but at most %d are allowed", len(token), bus.MaxWorkloadTokenSize)
+	case len(token) > record.MaxWorkloadTokenSize:
+		return "", fmt.Errorf("the token is %d bytes long, but at most %d are allowed", len(token), record.MaxWorkloadTokenSize)
 	}
 	return token, nil
 }

@@ -12,7 +12,8 @@ import (
 	"slices"
 	"strings"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/bus/wire/userfile"
 )
 
 // DefaultAddress is where NATS libraries look for a server.
@@ -57,7 +58,7 @@ func (l Listener) Validate() error {
 		return errors.New("--client-ca and --client-name must be used together")
 	case l.checksClients() && !l.hasTLS():
 		return errors.New("client certificates need TLS: add --tls-cert and --tls-key")
-	case l.ClientCA == bus.SystemCA:
+	case l.ClientCA == protocol.SystemCA:
 		return errors.New("--client-ca must be the certificate file of your own CA")
 	case slices.Contains(l.ClientNames, ""):
 		return errors.New("--client-name is empty")
@@ -101,11 +102,11 @@ func (l Listener) loadTLS() (*tls.Config, error) {
 		return nil, nil
 	}
 
-	certificate, err := bus.ReadText(l.CertFile)
+	certificate, err := userfile.ReadText(l.CertFile)
 	if err != nil {
 		return nil, err
 	}
-	key, err := bus.ReadSecret(l.KeyFile)
+	key, err := userfile.ReadSecret(l.KeyFile)
 	if err != nil {
 		return nil, err
 	}
@@ -124,7 +125,7 @@ func (l Listener) loadTLS() (*tls.Config, error) {
 	config.VerifyConnection = func(state tls.ConnectionState) error {
 		return checkClientName(state.PeerCertificates[0], l.ClientNames)
 	}
-	config.ClientCAs, err = bus.LoadRootCAs(l.ClientCA)
+	config.ClientCAs, err = userfile.LoadRootCAs(l.ClientCA)
 	return config, err
 }
 

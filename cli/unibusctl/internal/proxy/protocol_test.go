@@ -10,7 +10,7 @@ import (
 	"testing"
 	"testing/iotest"
 
-	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 func relayAll(in io.Reader, filter lineFilter) (string, error) {
@@ -57,7 +57,7 @@ func TestProgramCannotLogInAgain(t *testing.T) {
 
 func TestLongestTokenFitsBesideAnyName(t *testing.T) {
 	options := clientOptions{Name: strings.Repeat("<é", 2000), Lang: strings.Repeat("l", 99), Version: strings.Repeat("1", 99)}
-	line := formatConnect(options, loginFields{Account: "APP_" + strings.Repeat("a", 32), Token: strings.Repeat("t", bus.MaxWorkloadTokenSize)})
+	line := formatConnect(options, loginFields{Account: "APP_" + strings.Repeat("a", 32), Token: strings.Repeat("t", record.MaxWorkloadTokenSize)})
 	if len(line) > 4096 {
 		t.Errorf("the CONNECT has %d bytes", len(line))
 	}

@@ -13,6 +13,8 @@ import (
 	"text/template"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
@@ -43,10 +45,10 @@ func ReadCA(cluster bus.LeafSettings, setting string) ([]byte, error) {
 	if cluster.CA != "" {
 		return []byte(cluster.CA), nil
 	}
-	if setting == "" || setting == bus.SystemCA {
+	if setting == "" || setting == protocol.SystemCA {
 		return nil, nil
 	}
-	return bus.ReadCA(setting)
+	return userfile.ReadCA(setting)
 }
 
 // IsOnLoopback reports whether any of the cluster's addresses is a loopback address, which other hosts can't reach.

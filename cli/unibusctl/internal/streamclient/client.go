@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/wildcard"
+	"unibus.internal/internal/control/natsperm"
 	"unibus.internal/internal/natsd/jsapi"
 	"unibus.internal/internal/wording"
 )
@@ -58,7 +59,7 @@ func IsSubjectFilter(filter string) bool {
 }
 
 func (c *Client) mayPublish(subject string) bool {
-	return c.permissions.Decide(bus.SubjectUse{Publish: true, Subject: subject}).Allowed
+	return natsperm.Decide(c.permissions, bus.SubjectUse{Publish: true, Subject: subject}).Allowed
 }
 
 func (c *Client) infoSubject() string   { return "$JS.API.STREAM.INFO." + c.Stream }

@@ -7,6 +7,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/natsperm"
 )
 
 // A republished message has headers like those of the server, which come last.
@@ -43,7 +44,7 @@ func TestInboxFollowsGrant(t *testing.T) {
 		{subscribing("orders.>", "_INBOX_team.>"), "_INBOX_team"},
 		{subscribing("orders.>"), ""},
 	} {
-		if got, _ := chooseInbox(c.rights.Mode, c.rights.CredentialPermissions(), "ann"); got != c.want {
+		if got, _ := chooseInbox(c.rights.Mode, natsperm.ForCredential(c.rights), "ann"); got != c.want {
 			t.Errorf("%s: %q, want %q", c.rights, got, c.want)
 		}
 	}

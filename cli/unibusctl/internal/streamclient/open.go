@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/internal/control/natsperm"
 	"unibus.internal/internal/wording"
 )
 
@@ -48,7 +49,7 @@ func Open(
 	}
 
 	grantRights := me.Grants[i].AccountRights
-	c := &Client{Stream: stream, permissions: grantRights.CredentialPermissions()}
+	c := &Client{Stream: stream, permissions: natsperm.ForCredential(grantRights)}
 	inbox, hasInbox := chooseInbox(grantRights.Mode, c.permissions, me.Handle)
 	if !hasInbox {
 		return nil, bus.E(bus.Forbidden, "you can't read streams, because your grant for account %s doesn't let you subscribe to a reply inbox",
@@ -89,7 +90,7 @@ func chooseInbox(mode bus.AccountMode, permissions bus.SubjectPermissions, user 
 
 	// Test each with a subject like the one that nats.go subscribes to for responses.
 	for _, prefix := range candidates {
-		if permissions.Decide(bus.SubjectUse{Subject: prefix + ".random.*"}).Allowed {
+		if natsperm.Decide(permissions, bus.SubjectUse{Subject: prefix + ".random.*"}).Allowed {
 			return prefix, true
 		}
 	}

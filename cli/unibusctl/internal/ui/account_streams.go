@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/streamclient"
+	"unibus.internal/internal/control/natsperm"
 )
 
 const (
@@ -87,7 +88,7 @@ func (s *server) loadAccountStats(ctx context.Context, account bus.AppAccount) (
 // Streams that only a wildcard covers aren't included.
 func readableStreams(permissions bus.AccountRights) []string {
 	names := []string{}
-	for _, pattern := range permissions.CredentialPermissions().Publish.Allow {
+	for _, pattern := range natsperm.ForCredential(permissions).Publish.Allow {
 		for _, apiPrefix := range []string{streamclient.LeaderGetPrefix, streamclient.DirectGetPrefix} {
 			rest, isGet := strings.CutPrefix(pattern, apiPrefix)
 			if name, _, _ := strings.Cut(rest, "."); isGet && streamclient.IsName(name) {

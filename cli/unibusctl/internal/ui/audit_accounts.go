@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/account/connreport"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/wording"
 )
@@ -77,7 +78,7 @@ func (e *auditEvent) explainRefusal(username string) {
 		}
 	}
 
-	explanation := rejection.Explain()
+	explanation := connreport.Explain(rejection)
 	e.Detail = explanation.Summary
 	e.Hint = explanation.Next
 

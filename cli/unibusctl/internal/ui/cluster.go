@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/internal/health/condition"
 	"unibus.internal/internal/wording"
@@ -453,7 +454,7 @@ func (v *clusterView) setMetrics(all []nodes.NodeVerdict, now time.Time) {
 // describeStream adds to a stream's usage a description of what it stores, and of what happens when it is full.
 func describeStream(s bus.NodeStream, leader string) streamUsage {
 	usage := streamUsage{Contents: s.Stream, Leader: leader, WhenFull: "changes are refused", NodeStream: s}
-	if room, isRoom := strings.CutPrefix(s.Stream, bus.RoomStream("")); isRoom {
+	if room, isRoom := strings.CutPrefix(s.Stream, protocol.RoomStream("")); isRoom {
 		usage.Contents = "room " + room
 		usage.WhenFull = "oldest messages are dropped; job and state rooms refuse new ones"
 	} else if description, isKnown := streamDescriptions[s.Stream]; isKnown {

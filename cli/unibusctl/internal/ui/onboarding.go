@@ -9,6 +9,8 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 )
 
@@ -69,7 +71,7 @@ func onboardService(ctx context.Context, s *server, in onboardRequest) (service 
 	service.URL = nodes.WithoutUserinfo(strings.Join(s.Bus.URLs, ","))
 
 	// Tell the service about the CA only if that is a file.
-	if ca := s.Bus.CAFile; ca != bus.SystemCA && !bus.IsInlineCA(ca) {
+	if ca := s.Bus.CAFile; ca != protocol.SystemCA && !userfile.IsInlineCA(ca) {
 		service.CA = ca
 	}
 	return service, nil

@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
 	"unibus.internal/internal/wording"
@@ -57,7 +58,7 @@ type message struct {
 	Late       bool      `json:"late,omitempty"` // it was stored while this process had no connection
 
 	Alerts []alertGroup `json:"alerts,omitempty"` // alerts that the message reports
-	Order  string       `json:"order,omitempty"`  // see bus.OrderHeader
+	Order  string       `json:"order,omitempty"`  // see protocol.OrderHeader
 
 	sender  bus.UserKey
 	headers [][2]string
@@ -412,7 +413,7 @@ func (rm *roomManager) convertMessage(m client.Message) message {
 	converted := message{
 		Seq: m.Seq, At: m.Time, sender: m.Sender, SenderKey: m.Sender.NKey(), Mine: m.Sender == rm.server.API.Key(),
 		Topic: m.Topic, Size: len(body), Complete: len(body) <= maxTextBytes, Alerts: alertsInMessage(m),
-		FromNodes: m.Sender == bus.SystemKey(), Order: m.Header.Get(bus.OrderHeader), headers: listHeaders(m.Header),
+		FromNodes: m.Sender == bus.SystemKey(), Order: m.Header.Get(protocol.OrderHeader), headers: listHeaders(m.Header),
 	}
 	if converted.At.IsZero() {
 		converted.At = rm.server.now()

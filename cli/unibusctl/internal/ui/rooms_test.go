@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // A user whose key was revoked while they were offline gets no notice of it. The
@@ -19,8 +20,8 @@ func TestExitsWhenNATSAndAPIReject(t *testing.T) {
 	api := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/problem+json")
 		w.WriteHeader(http.StatusUnauthorized)
-		_ = json.NewEncoder(w).Encode(bus.Problem{
-			Type:   bus.ProblemType + string(bus.Unauthenticated),
+		_ = json.NewEncoder(w).Encode(protocol.Problem{
+			Type:   protocol.ProblemType + string(bus.Unauthenticated),
 			Status: http.StatusUnauthorized,
 		})
 	}))

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // Fate says what happens to a field when an operation, such as export or restore, copies its record. It is Kept, Secret, or
@@ -214,7 +215,7 @@ func fieldNames() (names []string) {
 		}
 	}
 
-	for _, record := range []any{bus.Room{}, bus.Membership{}, bus.User{}, bus.SSO{}} {
+	for _, record := range []any{bus.Room{}, record.Membership{}, record.User{}, bus.SSO{}} {
 		t := reflect.TypeOf(record)
 		walk(t.Name()+".", t)
 	}

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/transition"
 )
 
@@ -21,7 +22,7 @@ type GrantEvent struct {
 
 // Apply returns u after the event, using the same transitions as a real cluster. It exists so that tests in other
 // modules can reach the internal transition package.
-func (e GrantEvent) Apply(u bus.User, now time.Time) (bus.User, error) {
+func (e GrantEvent) Apply(u record.User, now time.Time) (record.User, error) {
 	change := transition.New("direct", now) // "direct" is the actor name of an operator
 	switch {
 	case e.Grant != nil && e.Grant.FollowGroups:

@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -38,7 +39,7 @@ func (r *Records) Put(revision uint64, key string, value []byte) {
 }
 
 // Key generates a new user key.
-func Key(*testing.T) bus.UserKey { return bus.RandomPublicKey() }
+func Key(*testing.T) bus.UserKey { return record.RandomPublicKey() }
 
 // Encode returns the JSON text of a record.
 func Encode(t *testing.T, v any) []byte {
@@ -51,6 +52,6 @@ func Encode(t *testing.T, v any) []byte {
 }
 
 // User returns the record of an active, non-admin user with key k and username h.
-func User(k bus.UserKey, h bus.Handle) bus.User {
-	return bus.User{V: 1, Key: k, Handle: h, Role: bus.Member, Status: bus.Active}
+func User(k bus.UserKey, h bus.Handle) record.User {
+	return record.User{V: 1, Key: k, Handle: h, Role: bus.Member, Status: bus.Active}
 }

@@ -5,13 +5,14 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // Samples is a consistent set of valid records for tests. Every field listed in Fields is set in at least one of them.
 type Samples struct {
-	Users   []bus.User
+	Users   []record.User
 	Rooms   []bus.Room
-	Members []bus.Membership
+	Members []record.Membership
 	SSO     bus.SSO
 }
 
@@ -41,7 +42,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	past := now.Add(-time.Hour)
 	future := now.Add(100 * time.Hour)
 	id := func(name string) bus.RoomID { return bus.RoomID(prefix + name) }
-	user := func(name string) bus.User {
+	user := func(name string) record.User {
 		u := User(Key(t), bus.Handle(prefix+name))
 		u.CreatedAt = past
 		u.CreatedBy = "direct"
@@ -67,7 +68,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	paused.ExpiresAt = &future
 	paused.Budget = 3 // quota multiplier
 	paused.Machine = true
-	paused.Enrollment = &bus.Enrollment{Invite: "9f86d081884c7d65", Handle: paused.Handle, ExpiredAt: &past, Until: &future}
+	paused.Enrollment = &record.Enrollment{Invite: "9f86d081884c7d65", Handle: paused.Handle, ExpiredAt: &past, Until: &future}
 	paused.Consent = &bus.Consent{Users: []bus.UserKey{owner.Key}, Rooms: []bus.RoomID{id("ops")}}
 	paused.EncryptionKey = &bus.EncryptionKey{N: 1, Public: []byte("public"), CreatedAt: past, Signature: []byte("signature")}
 
@@ -96,24 +97,24 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	nextKey.Becomes = bus.Active
 
 	// A webhook (sender) and a read token (reader). Both are stored as users.
-	hook := func(h bus.Hook) bus.User {
+	hook := func(h record.Hook) record.User {
 		u := user("")
-		secret := bus.NewHookSecret()
+		secret := record.NewHookSecret()
 		h.Room = id("ops")
-		h.Secrets = []bus.HookSecret{{
-			SHA256: bus.HashHookSecret(secret), MadeAt: now,
+		h.Secrets = []record.HookSecret{{
+			SHA256: record.HashHookSecret(secret), MadeAt: now,
 			SeenBy: owner.Key.NKey(),
 		}}
 		if h.Signed {
-			h.Secrets[0].Signing = bus.HookSigningKey(secret)
+			h.Secrets[0].Signing = record.HookSigningKey(secret)
 		}
-		u.Handle = bus.HookHandle(u.Key)
+		u.Handle = record.HookHandle(u.Key)
 		u.Hook = &h
 		u.ExpiresAt = &future
 		return u
 	}
-	sender := hook(bus.Hook{Name: "git", Topic: "git.push", Template: "{{.ref}}", Signed: true, ExpectSeconds: 26 * 3600})
-	reader := hook(bus.Hook{Name: "tickets", Reads: true})
+	sender := hook(record.Hook{Name: "git", Topic: "git.push", Template: "{{.ref}}", Signed: true, ExpectSeconds: 26 * 3600})
+	reader := hook(record.Hook{Name: "tickets", Reads: true})
 
 	// Rooms.
 	room := func(name string) bus.Room {
@@ -161,9 +162,9 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	purged.Unerased = &bus.UnerasedMessages{"n9": "7"} // but may still be on the disk of node n9
 
 	// Memberships.
-	member := func(r bus.Room, u bus.User, role bus.RoomRole) bus.Membership {
-		return bus.Membership{
-			V: bus.MembershipVersion, Room: r.ID, User: u.Key, Role: role, Status: bus.Present,
+	member := func(r bus.Room, u record.User, role bus.RoomRole) record.Membership {
+		return record.Membership{
+			V: record.MembershipVersion, Room: r.ID, User: u.Key, Role: role, Status: bus.Present,
 			AddedAt: past, AddedBy: "direct",
 		}
 	}
@@ -188,7 +189,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	invitation.Status = bus.Invited
 	invitation.AddedAt = now
 	invitation.AddedBy = owner.Key.NKey()
-	invitation.Adds = []bus.MemberAdd{{By: owner.Key, At: now}} // the log of who added the user
+	invitation.Adds = []record.MemberAdd{{By: owner.Key, At: now}} // the log of who added the user
 
 	// A temporary member with no role afterwards.
 	visitor := user("visitor")
@@ -197,7 +198,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 
 	// A user with read-only access to an application account, and with only some topics of a room.
 	agent := user("agent")
-	agent.Grants = &[]bus.AccountGrant{{
+	agent.Grants = &[]record.AccountGrant{{
 		Account: "shop", AccountRights: bus.ReadOnlyRights().For(agent.Handle), GrantedAt: past, GrantedBy: "direct",
 	}}
 	limited := member(ops, agent, bus.Writer)
@@ -214,17 +215,17 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	rights.Responses = bus.NewResponses(3, time.Minute)
 	rights.Subscribe.Allow = []string{"prices.> workers"}
 	rights.Inbox = "_INBOX." + string(application.Handle)
-	application.Grants = &[]bus.AccountGrant{{
+	application.Grants = &[]record.AccountGrant{{
 		Account: "shop", AccountRights: rights, ExpiresAt: &future, GrantedAt: past, GrantedBy: "direct",
 		MaxConnections: 7,
 	}}
-	_, token := bus.GenerateLoginToken()
+	_, token := record.GenerateLoginToken()
 	token.Account = "shop"
 	token.Leaf = true
 	token.CreatedAt = past
 	token.CreatedBy = "direct"
 	token.Ended = bus.TokenRevoked
-	application.Tokens = &[]bus.LoginToken{token}
+	application.Tokens = &[]record.LoginToken{token}
 	application.Workloads = &[]bus.WorkloadLogin{{ // this login has ended, because a restore changes every login that still works
 		ID: "9f86d081884c7d65", Name: "k8s", Audience: "unibus://5e884898da280471/program/k8s", NotBefore: past, CreatedAt: past,
 		CreatedBy: "direct", Ended: bus.TokenRevoked, EndedAt: &past,
@@ -241,9 +242,9 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	removed.Admission = []byte("admission") // an owner's signed permission to receive the room's key
 
 	return Samples{
-		Users: []bus.User{owner, paused, guest, invited, staff, visitor, oldKey, newKey, nextKey, sender, reader, agent, application},
+		Users: []record.User{owner, paused, guest, invited, staff, visitor, oldKey, newKey, nextKey, sender, reader, agent, application},
 		Rooms: []bus.Room{ops, oncall, vault, purged, fleet, builds},
-		Members: []bus.Membership{
+		Members: []record.Membership{
 			member(ops, owner, bus.Owner), member(oncall, owner, bus.Owner), member(vault, owner, bus.Owner),
 			member(oncall, guest, bus.Reader), temporary, visit, autoApproved, invitation, byGroup, removed,
 			member(fleet, owner, bus.Owner), member(builds, owner, bus.Owner), limited,

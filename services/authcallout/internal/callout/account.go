@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/backup/backuplogin"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/natsperm"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -35,7 +36,7 @@ func (m *minter) admitToApp(authReq *authRequest, identity Request, userAccess *
 		sessionLen = backuplogin.MaxSession
 	}
 
-	perms, err := encodeAppPermissions(tags, granted.CredentialPermissions())
+	perms, err := encodeAppPermissions(tags, natsperm.ForCredential(granted.AccountRights))
 	if err != nil {
 		return nil, err
 	}

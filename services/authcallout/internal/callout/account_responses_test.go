@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/jwt/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // A credential has the responses and queue groups of its grant. The credential of a suspended user allows no responses, because no
@@ -19,7 +20,7 @@ func TestResponsesInCredentials(t *testing.T) {
 		Mode: bus.AccountPatterns, Responses: bus.NewResponses(3, time.Minute), Subscribe: bus.SubjectPatterns{Allow: []string{"a.* q"}},
 	}
 	a := s.access(t)
-	a.User = a.User.WithAccountGrants([]bus.AccountGrant{{Account: "shop", AccountRights: rights}})
+	a.User = a.User.WithAccountGrants([]record.AccountGrant{{Account: "shop", AccountRights: rights}})
 	a, _ = a.ForKey("shop", testTime)
 	m, expires := newTestMinter(t, s.keys), testTime.Add(time.Second)
 	reply, err := m.admitToApp(c, req, a, expires)

@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // The credential for an application account names that account, and has the rights of the grant, with the denies that keep it to them.
@@ -15,7 +16,7 @@ func TestAdmitToApp(t *testing.T) {
 	c, req := s.validRequest(t)
 	inAccount := func(account bus.AppAccount, rights bus.AccountRights) *access.Access {
 		a := s.access(t, access.Grant{Room: "ops", Role: bus.Writer})
-		a.User = a.User.WithAccountGrants([]bus.AccountGrant{{Account: account, AccountRights: rights}})
+		a.User = a.User.WithAccountGrants([]record.AccountGrant{{Account: account, AccountRights: rights}})
 		part, _ := a.ForKey(account, testTime)
 		return part
 	}

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/account/sites"
 	"unibus.internal/internal/backup/backuplogin"
+	"unibus.internal/internal/control/natsperm"
 )
 
 // This file admits backups and restores to application accounts. Their keys come from the configuration and belong to
@@ -58,7 +59,7 @@ func decideBackup(keys BackupKeys, identity Request) (backupLogin, outcome) {
 		// To ask remote sites (leaf nodes) about their streams, which restores and the nodes compare with the cluster's.
 		sites.ListPermission, sites.GetPermission,
 	}
-	subscribe := []string{bus.BackupInboxPrefix + ".>"}
+	subscribe := []string{natsperm.BackupInboxPrefix + ".>"}
 	reason := "backup"
 
 	if slices.Contains(keys.Restore, identity.User.NKey()) {

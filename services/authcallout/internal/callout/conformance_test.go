@@ -19,6 +19,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // runAtTestTime runs a test at the time testTime, also for the clock of jwt/v2.
@@ -107,7 +108,7 @@ func TestMintedAdmissions(t *testing.T) {
 	reserved := []string{"room.> _unibus.>"}
 	var crowd []access.Grant
 	var crowdTo, crowdIn []string
-	for i := range bus.MaxRoomsPerUser {
+	for i := range record.MaxRoomsPerUser {
 		id := fmt.Sprintf("%032d", i)
 		crowd = append(crowd, access.Grant{Room: bus.RoomID(id), Role: bus.Owner})
 		crowdTo, crowdIn = append(crowdTo, id), append(crowdIn, "room."+id+".>")
@@ -115,7 +116,7 @@ func TestMintedAdmissions(t *testing.T) {
 	soon, late := testTime.Add(90*time.Second), testTime.Add(365*24*time.Hour)
 	for name, tt := range map[string]struct {
 		rooms []access.Grant
-		user  func(*bus.User)
+		user  func(*record.User)
 		pub   jwt.Permission
 		sub   []string
 		deny  []string  // of subscriptions
@@ -171,10 +172,10 @@ func TestMintedAdmissions(t *testing.T) {
 			tags: strings.Join(crowdTo, "=w ") + "=w",
 		},
 		"an administrator without rooms": {
-			user: func(u *bus.User) { u.Role = bus.Admin }, pub: nowhere, sub: own,
+			user: func(u *record.User) { u.Role = bus.Admin }, pub: nowhere, sub: own,
 		},
 		"an administrator in a room": {
-			user: func(u *bus.User) { u.Role = bus.Admin }, rooms: []access.Grant{{Room: "ops", Role: bus.Reader}},
+			user: func(u *record.User) { u.Role = bus.Admin }, rooms: []access.Grant{{Room: "ops", Role: bus.Reader}},
 			pub: nowhere, sub: in("room.ops.>"), deny: reserved, tags: "ops=r",
 		},
 		"a reader, once plain": {
@@ -185,8 +186,8 @@ func TestMintedAdmissions(t *testing.T) {
 			rooms: []access.Grant{{Room: "log", Role: bus.Reader, Durable: true, OwnQueuesOnly: true}}, pub: nowhere,
 			sub: in("feed.log.>", "feed.log.> "+me, "feed.log.> "+me+".>"), tags: "log=dq",
 		},
-		"expires within the session": {user: func(u *bus.User) { u.ExpiresAt = &soon }, pub: nowhere, sub: own, ends: soon},
-		"expires long after it":      {user: func(u *bus.User) { u.ExpiresAt = &late }, pub: nowhere, sub: own},
+		"expires within the session": {user: func(u *record.User) { u.ExpiresAt = &soon }, pub: nowhere, sub: own, ends: soon},
+		"expires long after it":      {user: func(u *record.User) { u.ExpiresAt = &late }, pub: nowhere, sub: own},
 	} {
 		t.Run(name, func(t *testing.T) {
 			runAtTestTime(t, func(t *testing.T) {
@@ -305,7 +306,7 @@ func TestMintDenials(t *testing.T) {
 		}},
 		"unknown_status": {view: status("friendly")},
 		"too_many_rooms": {view: func(a *access.Access) (*access.Access, error) {
-			a.Rooms = make([]access.Grant, bus.MaxRoomsPerUser+1)
+			a.Rooms = make([]access.Grant, record.MaxRoomsPerUser+1)
 			return a, nil
 		}},
 		"broken_record": {view: func(*access.Access) (*access.Access, error) { return nil, errors.New("bad JSON") }},

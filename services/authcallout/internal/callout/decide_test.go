@@ -8,18 +8,19 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 func TestDecide(t *testing.T) {
 	s := newKeyFixture(t)
-	user := func(change func(*bus.User)) *access.Access {
+	user := func(change func(*record.User)) *access.Access {
 		a := s.access(t)
 		change(&a.User)
 		return a
 	}
 	until := func(d time.Duration) *access.Access {
 		e := testTime.Add(d)
-		return user(func(u *bus.User) { u.ExpiresAt = &e })
+		return user(func(u *record.User) { u.ExpiresAt = &e })
 	}
 	rooms := func(n int) *access.Access {
 		a := s.access(t)
@@ -36,25 +37,25 @@ func TestDecide(t *testing.T) {
 	}{
 		{"active", s.access(t), nil, outcome{allow: true, reason: "active"}},
 		{
-			"an admin has no other rights on the bus", user(func(u *bus.User) { u.Role = bus.Admin }), nil,
+			"an admin has no other rights on the bus", user(func(u *record.User) { u.Role = bus.Admin }), nil,
 			outcome{allow: true, reason: "active"},
 		},
 		{"not yet expired", until(time.Nanosecond), nil, outcome{allow: true, reason: "active"}},
-		{"as many rooms as allowed", rooms(bus.MaxRoomsPerUser), nil, outcome{allow: true, reason: "active"}},
+		{"as many rooms as allowed", rooms(record.MaxRoomsPerUser), nil, outcome{allow: true, reason: "active"}},
 		{"no record", nil, nil, outcome{reason: "unknown"}},
-		{"revoked", user(func(u *bus.User) { u.Status = bus.Revoked }), nil, outcome{reason: "revoked", permanent: true}},
-		{"suspended", user(func(u *bus.User) { u.Status = bus.Suspended }), nil, outcome{reason: "suspended", suspended: true}},
-		{"suspended and expired", user(func(u *bus.User) {
+		{"revoked", user(func(u *record.User) { u.Status = bus.Revoked }), nil, outcome{reason: "revoked", permanent: true}},
+		{"suspended", user(func(u *record.User) { u.Status = bus.Suspended }), nil, outcome{reason: "suspended", suspended: true}},
+		{"suspended and expired", user(func(u *record.User) {
 			u.Status, u.ExpiresAt = bus.Suspended, &testTime
 		}), nil, outcome{reason: "suspended"}},
 		{"the moment of expiry is past it", until(0), nil, outcome{reason: "expired"}},
 		{"expired", until(-time.Hour), nil, outcome{reason: "expired"}},
 		{
-			"a status nobody knows", user(func(u *bus.User) { u.Status = "friendly" }), nil,
+			"a status nobody knows", user(func(u *record.User) { u.Status = "friendly" }), nil,
 			outcome{reason: "unknown_status", logAsError: true},
 		},
-		{"no status", user(func(u *bus.User) { u.Status = "" }), nil, outcome{reason: "unknown_status", logAsError: true}},
-		{"too many rooms", rooms(bus.MaxRoomsPerUser + 1), nil, outcome{reason: "too_many_rooms", logAsError: true}},
+		{"no status", user(func(u *record.User) { u.Status = "" }), nil, outcome{reason: "unknown_status", logAsError: true}},
+		{"too many rooms", rooms(record.MaxRoomsPerUser + 1), nil, outcome{reason: "too_many_rooms", logAsError: true}},
 		{"broken record", nil, errors.New("bad JSON"), outcome{reason: "broken_record", logAsError: true}},
 		{"broken record beside a readable one", s.access(t), errors.New("bad JSON"), outcome{reason: "broken_record", logAsError: true}},
 	} {

@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/natsd/sys"
@@ -296,7 +297,7 @@ func (e *Enforcer) closeExcess(user *userConns, lists sys.ConnectionLists) {
 
 	// Tell the user why, including the limit (Most), and make sure that the notice arrives before the connections
 	// close.
-	e.notify(user.key, []notice{{bus.NoticeConnectionLimit, bus.Notice{V: 1, Most: e.cfg.Limit}}})
+	e.notify(user.key, []notice{{protocol.NoticeConnectionLimit, protocol.Notice{V: 1, Most: e.cfg.Limit}}})
 	if e.flush != nil {
 		defer e.delayKicksUntilFlush()()
 	}

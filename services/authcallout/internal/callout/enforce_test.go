@@ -22,6 +22,7 @@ import (
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
 	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -52,13 +53,13 @@ func (v *fakeView) State() access.State {
 	}
 	if v.narrowed {
 		for k := range v.access {
-			put(access.MemberKey("left", k), bus.Membership{V: 1, Room: "left", User: k, Role: bus.Writer, Status: bus.Removed})
+			put(access.MemberKey("left", k), record.Membership{V: 1, Room: "left", User: k, Role: bus.Writer, Status: bus.Removed})
 		}
 	}
 	for id, owners := range v.owners {
 		put(access.RoomKey(id), bus.Room{V: 1, ID: id, Status: bus.RoomActive, Encrypted: true, Creator: owners[0]})
 		for _, k := range owners {
-			put(access.MemberKey(id, k), bus.Membership{V: 1, Room: id, User: k, Role: bus.Owner, Status: bus.Present})
+			put(access.MemberKey(id, k), record.Membership{V: 1, Room: id, User: k, Role: bus.Owner, Status: bus.Present})
 		}
 	}
 	return all.State()
@@ -790,7 +791,7 @@ func BenchmarkConnection(b *testing.B) {
 	var msgs []*nats.Msg
 	for n := range 5000 {
 		k := bus.UserKey{byte(n), byte(n >> 8), 1}
-		a := &access.Access{User: bus.User{V: bus.UserVersion, Key: k, Handle: "u", Role: bus.Member, Status: bus.Active}, Newest: 1}
+		a := &access.Access{User: record.User{V: record.UserVersion, Key: k, Handle: "u", Role: bus.Member, Status: bus.Active}, Newest: 1}
 		for i := range 20 {
 			a.Rooms = append(a.Rooms, access.Grant{Room: bus.RoomID(fmt.Sprintf("room-%02d", i)), Role: bus.Writer})
 		}

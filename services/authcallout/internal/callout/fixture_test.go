@@ -14,6 +14,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -208,8 +209,8 @@ func mustParseKey(t testing.TB, s string) bus.UserKey {
 func (f *keyFixture) access(t testing.TB, rooms ...access.Grant) *access.Access {
 	t.Helper()
 	return &access.Access{
-		User: bus.User{
-			V: bus.UserVersion, Key: mustParseKey(t, f.client.pub), Handle: "alice", Role: bus.Member, Status: bus.Active,
+		User: record.User{
+			V: record.UserVersion, Key: mustParseKey(t, f.client.pub), Handle: "alice", Role: bus.Member, Status: bus.Active,
 			CreatedAt: testTime.Add(-time.Hour),
 		},
 		Revision: 5, Newest: 5, Rooms: rooms,

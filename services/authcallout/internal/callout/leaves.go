@@ -5,8 +5,8 @@ import (
 
 	"github.com/nats-io/jwt/v2"
 
-	"unibus.internal/bus"
 	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -31,7 +31,7 @@ func (r *authRequest) connectionType() string {
 
 // checkTokenKind returns the reason for rejecting a leaf node with a client's login token, or a client with a leaf
 // node's token. It returns "" if the token suits the connection. It is a pure function.
-func checkTokenKind(isLeaf bool, token bus.LoginToken) (reason string) {
+func checkTokenKind(isLeaf bool, token record.LoginToken) (reason string) {
 	switch {
 	case isLeaf && !token.Leaf:
 		return reasonNotALeaf

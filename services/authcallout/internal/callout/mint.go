@@ -20,6 +20,7 @@ import (
 	"golang.org/x/crypto/nacl/box"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/natsd/sys"
 )
@@ -183,14 +184,14 @@ func validatePermissions(perms jwt.Permissions, user bus.UserKey) error {
 	}
 
 	// The user may publish only to the gateway, in a room under their own key, and on a room's reply subject.
-	ownPatternIn := bus.RoomPublishBy(user) // returns the pattern of the user's own subjects in a room
-	gatewaySubjects := bus.GatewayPublish(user)
+	ownPatternIn := protocol.RoomPublishBy(user) // returns the pattern of the user's own subjects in a room
+	gatewaySubjects := protocol.GatewayPublish(user)
 	for _, subject := range perms.Pub.Allow {
 		if slices.Contains(gatewaySubjects, subject) {
 			continue
 		}
 		room, isRoomSubject := roomFromSubject(subject)
-		isAllowed := isRoomSubject && (isPartOf(ownPatternIn(room), subject) || subject == bus.RoomReply(room))
+		isAllowed := isRoomSubject && (isPartOf(ownPatternIn(room), subject) || subject == protocol.RoomReply(room))
 		if !isAllowed {
 			return fmt.Errorf("%s must not publish on %q", user, subject)
 		}
@@ -198,16 +199,16 @@ func validatePermissions(perms jwt.Permissions, user bus.UserKey) error {
 
 	// The user may subscribe only to rooms, their own inbox and notices, and service discovery. Any queue group must be
 	// their own.
-	ownQueues := bus.OwnQueues(user)
+	ownQueues := protocol.OwnQueues(user)
 	for _, rule := range perms.Sub.Allow {
 		subject, queue, hasQueue := strings.Cut(rule, " ")
 		if hasQueue && !slices.Contains(ownQueues[:], queue) {
 			return fmt.Errorf("%s must not join the queue group %q", user, queue)
 		}
 		room, ok := roomFromSubject(subject)
-		isWholeRoom := subject == bus.RoomSubscribe(room) || subject == bus.FeedSubscribe(room) || subject == bus.RequestSubscribe(room)
+		isWholeRoom := subject == protocol.RoomSubscribe(room) || subject == protocol.FeedSubscribe(room) || subject == protocol.RequestSubscribe(room)
 		inRoom := ok && (isWholeRoom || isTopicRule(room, subject))
-		if !inRoom && subject != bus.InboxSubscribe(user) && subject != bus.NoticeSubscribe(user) && subject != bus.ServiceDiscovery {
+		if !inRoom && subject != protocol.InboxSubscribe(user) && subject != protocol.NoticeSubscribe(user) && subject != protocol.ServiceDiscovery {
 			return fmt.Errorf("%s must not subscribe to %q", user, subject)
 		}
 	}
@@ -222,9 +223,9 @@ func isPartOf(pattern, subject string) bool {
 // isTopicRule reports whether s allows subscribing to some topics of room. It must not end in "*", which nats-server would
 // also let a subscription with ">" match.
 func isTopicRule(room bus.RoomID, s string) bool {
-	isInRoom := isPartOf(bus.RoomTopicSubscribe(room, ">"), s) ||
-		isPartOf(bus.FeedTopicSubscribe(room, ">"), s) ||
-		isPartOf(bus.RequestTopicSubscribe(room, ">"), s)
+	isInRoom := isPartOf(protocol.RoomTopicSubscribe(room, ">"), s) ||
+		isPartOf(protocol.FeedTopicSubscribe(room, ">"), s) ||
+		isPartOf(protocol.RequestTopicSubscribe(room, ">"), s)
 	return isInRoom && !strings.HasSuffix(s, "*")
 }
 
@@ -289,12 +290,12 @@ func (m *minter) admitSuspended(authReq *authRequest, identity Request, userAcce
 	key := userAccess.User.Key
 	roomSubjects := `"room.>","feed.>"`
 	if userAccess.Gateway { // the user may also receive requests
-		roomSubjects += `,"ask.>","` + bus.ServiceDiscovery + `"`
+		roomSubjects += `,"ask.>","` + protocol.ServiceDiscovery + `"`
 	}
 
 	// Only active users may subscribe to the "admitted" notice, so denying it shows the client that it is suspended.
 	perms := fmt.Appendf(nil, `"pub":{"deny":[">"]},"sub":{"allow":[%q,%q,%s],"deny":[%q]},"subs":%d,"data":-1,"payload":-1,%s`,
-		bus.InboxSubscribe(key), bus.NoticeSubscribe(key), roomSubjects, bus.NoticeSubject(key, bus.NoticeAdmitted),
+		protocol.InboxSubscribe(key), protocol.NoticeSubscribe(key), roomSubjects, protocol.NoticeSubject(key, protocol.NoticeAdmitted),
 		baseSubscriptions+subscriptionsPerRoom*len(userAccess.Rooms), encodeTags(userAccess.Tags()))
 	return m.admitToAccount(authReq, identity, userAccess, sys.SuspendedAccount, perms, m.limitedSessionLength(authReq), expires)
 }

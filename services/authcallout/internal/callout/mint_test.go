@@ -19,6 +19,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 func newTestMinter(t testing.TB, keys ...Keys) *minter {
@@ -122,15 +123,15 @@ func TestLargestResponseFitsMaxPayload(t *testing.T) {
 	s := newKeyFixture(t)
 	c, req := s.validRequest(t)
 	var rooms []access.Grant
-	for i := range bus.MaxRoomsPerUser {
+	for i := range record.MaxRoomsPerUser {
 		id, err := bus.ParseRoomID(fmt.Sprintf("%032d", i))
 		must(t, err)
 		rooms = append(rooms, access.Grant{Room: id, Role: bus.Owner})
 	}
 	reply, err := newTestMinter(t, s.keys).admit(c, req, s.access(t, rooms...), testTime.Add(responseTTL))
 	must(t, err)
-	if _, user := s.decodeResponse(t, reply); len(user.Pub.Allow) != bus.MaxRoomsPerUser {
-		t.Errorf("%d rooms to publish in, want %d", len(user.Pub.Allow), bus.MaxRoomsPerUser)
+	if _, user := s.decodeResponse(t, reply); len(user.Pub.Allow) != record.MaxRoomsPerUser {
+		t.Errorf("%d rooms to publish in, want %d", len(user.Pub.Allow), record.MaxRoomsPerUser)
 	}
 	if len(reply) > 512<<10 {
 		t.Errorf("the answer has %d bytes", len(reply))
@@ -357,7 +358,7 @@ func FuzzPermit(f *testing.F) {
 		in := map[bus.RoomID]access.Grant{}
 		add := func(id string, kind byte) {
 			room, err := bus.ParseRoomID(id)
-			if _, double := in[room]; err != nil || double || len(in) == bus.MaxRoomsPerUser {
+			if _, double := in[room]; err != nil || double || len(in) == record.MaxRoomsPerUser {
 				return
 			}
 			g := access.Grant{Room: room, Role: []bus.RoomRole{bus.Reader, bus.Writer, bus.Owner, "", "x"}[kind%5], Durable: kind >= 128}

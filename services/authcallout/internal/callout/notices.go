@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/lease"
 )
@@ -71,7 +72,7 @@ func (e *Enforcer) notifyToReauthenticate(user bus.UserKey, previous, current *a
 	if previous != nil && previous != current {
 		notices = diffNotices(previous, current, e.view.State())
 	}
-	e.notify(user, append(notices, notice{bus.NoticeReauthenticate, bus.Notice{V: 1}}))
+	e.notify(user, append(notices, notice{protocol.NoticeReauthenticate, protocol.Notice{V: 1}}))
 }
 
 // isNotifierFor reports whether this instance is responsible for sending reconnect requests and notices to the clients
@@ -106,9 +107,9 @@ func (e *Enforcer) notifyLostAccess(user *userConns, previous, current *access.A
 	// A revoked user cannot be notified later, so every instance sends this notice, and has it flushed first.
 	if isRevoked && !wasRevoked {
 		if newKey := current.User.RotatedTo; newKey != nil { // if a thief has rotated the key, this notice tells the owner
-			e.notify(user.key, []notice{{bus.NoticeRotated, bus.Notice{V: 1, Key: newKey}}})
+			e.notify(user.key, []notice{{protocol.NoticeRotated, protocol.Notice{V: 1, Key: newKey}}})
 		}
-		e.notify(user.key, []notice{{bus.NoticeRevoked, bus.Notice{V: 1}}})
+		e.notify(user.key, []notice{{protocol.NoticeRevoked, protocol.Notice{V: 1}}})
 		return e.flush != nil
 	}
 
@@ -141,18 +142,18 @@ func (e *Enforcer) notifyOtherUsers(change access.Change) {
 	}
 
 	if invitation, ok := e.view.State().Invited(change); ok {
-		e.notify(invitation.User, []notice{{bus.NoticeInvited, bus.Notice{V: 1, Room: invitation.Room, Role: invitation.Role}}})
+		e.notify(invitation.User, []notice{{protocol.NoticeInvited, protocol.Notice{V: 1, Room: invitation.Room, Role: invitation.Role}}})
 	}
 	for room, owners := range e.view.State().OwnersToNotify(change) {
 		for _, owner := range owners {
-			e.notify(owner, []notice{{bus.NoticeRekey, bus.Notice{V: 1, Room: room}}})
+			e.notify(owner, []notice{{protocol.NoticeRekey, protocol.Notice{V: 1, Room: room}}})
 		}
 	}
 }
 
 type notice struct {
-	kind bus.NoticeKind
-	body bus.Notice
+	kind protocol.NoticeKind
+	body protocol.Notice
 }
 
 // diffNotices returns one notice for each room that a user joined, left or changed role in between before and after.
@@ -166,14 +167,14 @@ func diffNotices(before, after *access.Access, state access.State) (notices []no
 	for _, grant := range after.Rooms {
 		oldGrant, wasMember := remaining[grant.Room]
 		delete(remaining, grant.Room)
-		kind := bus.NoticeRole
+		kind := protocol.NoticeRole
 		switch {
 		case !wasMember:
-			kind = bus.NoticeAdded
+			kind = protocol.NoticeAdded
 		case oldGrant.Role == grant.Role:
 			continue
 		}
-		notices = append(notices, notice{kind, bus.Notice{V: 1, Room: grant.Room, Role: grant.Role, Durable: grant.Durable}})
+		notices = append(notices, notice{kind, protocol.Notice{V: 1, Room: grant.Room, Role: grant.Role, Durable: grant.Durable}})
 	}
 
 	// The rooms that remain in the map are those that the user has lost.
@@ -181,11 +182,11 @@ func diffNotices(before, after *access.Access, state access.State) (notices []no
 		if _, lost := remaining[grant.Room]; !lost {
 			continue
 		}
-		kind := bus.NoticeRemoved
+		kind := protocol.NoticeRemoved
 		if room, _, _ := state.Room(grant.Room); room.Status == bus.RoomArchived {
-			kind = bus.NoticeArchived
+			kind = protocol.NoticeArchived
 		}
-		notices = append(notices, notice{kind, bus.Notice{V: 1, Room: grant.Room}})
+		notices = append(notices, notice{kind, protocol.Notice{V: 1, Room: grant.Room}})
 	}
 	return notices
 }
@@ -200,7 +201,7 @@ func (e *Enforcer) notify(key bus.UserKey, notices []notice) {
 	for _, n := range notices {
 		body, _ := json.Marshal(n.body)
 		e.afterUnlock = append(e.afterUnlock, func() {
-			if err := e.publish(bus.NoticeSubject(key, n.kind), body); err != nil {
+			if err := e.publish(protocol.NoticeSubject(key, n.kind), body); err != nil {
 				e.cfg.Log.Warn("a notice was not sent", "err", err)
 			}
 		})

@@ -8,6 +8,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/backup/backuplogin"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // This file decides which sessions are open-ended: not closed for their age. The age matters only on a node that no
@@ -37,7 +38,7 @@ func mayBeOpenEnded(kind bus.UserKind, login access.Login, limitMachineSessions 
 // isAdminMigration reports whether a session is that of an admin running "unibusctl migrate copy", which may last up to
 // backuplogin.MaxSession. Any client can claim that client name, but an admin could just as well create a machine user.
 // It is a pure function.
-func isAdminMigration(user bus.User, login access.Login, clientName string, limitMachineSessions bool) bool {
+func isAdminMigration(user record.User, login access.Login, clientName string, limitMachineSessions bool) bool {
 	isLimited := limitMachineSessions || login.Account == "" || login.Workload.ID != "" || user.Kind().UsesSSO()
 	return !isLimited && user.Role == bus.Admin && clientName == backuplogin.MoveClientName
 }

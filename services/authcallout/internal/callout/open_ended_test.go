@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -18,7 +19,7 @@ const day = 24 * time.Hour
 func asShopMachine(a *access.Access, until *time.Time) *access.Access {
 	a.User.Machine = true
 	a.User.ExpiresAt = until
-	a.User = a.User.WithAccountGrants([]bus.AccountGrant{{
+	a.User = a.User.WithAccountGrants([]record.AccountGrant{{
 		Account: "shop", Mode: bus.AccountFull,
 	}})
 	return a
@@ -28,7 +29,7 @@ func asShopMachine(a *access.Access, until *time.Time) *access.Access {
 func TestOnlyMachinesInAccountsAreOpenEnded(t *testing.T) {
 	type login struct {
 		*minter
-		*bus.User
+		*record.User
 		client *authRequest
 		req    *Request
 		mint   func(*authRequest, Request, *access.Access, time.Time) ([]byte, error)

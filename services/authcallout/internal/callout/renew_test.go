@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // connectSuspended opens a connection of the suspended user in the account WAIT.
@@ -25,9 +26,9 @@ func (f *enforcerFixture) connectSuspended(cid int) {
 // A connection of a suspended user stays open until the user is resumed, revoked or
 // expired. After a resume the client connects again and gets its rights back.
 func TestSuspendedConnStaysOpenUntilStatusChanges(t *testing.T) {
-	for name, end := range map[string]func(*bus.User){
-		"resumed": func(u *bus.User) { u.Status = bus.Active },
-		"revoked": func(u *bus.User) { u.Status = bus.Revoked },
+	for name, end := range map[string]func(*record.User){
+		"resumed": func(u *record.User) { u.Status = bus.Active },
+		"revoked": func(u *record.User) { u.Status = bus.Revoked },
 		"expired": nil,
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -286,7 +287,7 @@ func TestAccountSessionEndsWithoutHint(t *testing.T) {
 		w := newEnforcerFixture(t)
 		w.cfg.TTL = 12 * time.Hour
 		a := w.access[w.user]
-		a.User = a.User.WithAccountGrants([]bus.AccountGrant{{
+		a.User = a.User.WithAccountGrants([]record.AccountGrant{{
 			Account: "shop", Mode: bus.AccountFull,
 			GrantedAt: a.User.CreatedAt, GrantedBy: "direct",
 		}})

@@ -6,10 +6,10 @@ import (
 
 	"github.com/nats-io/nkeys"
 
-	"unibus.internal/bus"
 	"unibus.internal/internal/account/connreport"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/health/probe"
 )
 
@@ -59,9 +59,9 @@ func TestProbesAreNoRefusals(t *testing.T) {
 
 // A damaged token has a reason of its own, and is ascribed to its user if its ID is whole.
 func TestDamagedTokens(t *testing.T) {
-	secret, token := bus.GenerateLoginToken()
+	secret, token := record.GenerateLoginToken()
 	token.Account = "shop"
-	holder := accesstest.User(accesstest.Key(t), "billing").WithLoginTokens([]bus.LoginToken{token})
+	holder := accesstest.User(accesstest.Key(t), "billing").WithLoginTokens([]record.LoginToken{token})
 	records := accesstest.New(t)
 	records.Put(1, holder.Key.Hex(), accesstest.Encode(t, holder))
 	claimed := connreport.Login{User: holder.Key.NKey(), Account: "shop", Token: token.ID, Unverified: true}

@@ -5,12 +5,13 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // connectReplicas opens n connections of the fixture's user to an application account, and returns their access and IDs.
 func (f *enforcerFixture) connectReplicas(t *testing.T, n int) (part *access.Access, cids []uint64) {
 	a := f.newAccess(t)
-	a.User = a.User.WithAccountGrants([]bus.AccountGrant{
+	a.User = a.User.WithAccountGrants([]record.AccountGrant{
 		{Account: "shop", Mode: bus.AccountFull},
 	})
 	f.setAccess(a)

@@ -20,6 +20,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 )
 
 // scriptedView is a stub View whose results come from functions set by the test. It records the calls.
@@ -277,7 +278,7 @@ func TestNoResponseWithoutLease(t *testing.T) {
 // barrier first, unless the user is revoked.
 func TestDenialRecheckedAfterBarrier(t *testing.T) {
 	past := testTime.Add(-time.Hour)
-	crowd := make([]access.Grant, bus.MaxRoomsPerUser+1)
+	crowd := make([]access.Grant, record.MaxRoomsPerUser+1)
 	for name, before := range map[string]func(*access.Access) (*access.Access, error){
 		"too_many_rooms": func(a *access.Access) (*access.Access, error) { a.Rooms = crowd; return a, nil },
 		"unknown":        func(*access.Access) (*access.Access, error) { return nil, nil },
@@ -578,7 +579,7 @@ func BenchmarkHandleJob(b *testing.B) {
 func (s *scriptedView) State() access.State {
 	all := accesstest.New(nil)
 	if !s.isEmpty {
-		other := bus.User{V: bus.UserVersion, Key: bus.UserKey{1}, Handle: "other", Role: bus.Admin, Status: bus.Active}
+		other := record.User{V: record.UserVersion, Key: bus.UserKey{1}, Handle: "other", Role: bus.Admin, Status: bus.Active}
 		value, _ := json.Marshal(other)
 		all.Put(1, other.Key.Hex(), value)
 	}

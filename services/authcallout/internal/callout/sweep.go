@@ -7,9 +7,9 @@ import (
 	"sync"
 	"time"
 
-	"unibus.internal/bus"
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 )
 
 // This file decides when the connections of a server are listed and checked, which is a sweep, and whether the server may admit
@@ -112,7 +112,7 @@ func (e *Enforcer) takeDueNodes(ctx context.Context) (due []string) {
 	e.mu.Lock()
 	defer e.unlock()
 	if now := e.cfg.Now(); areAllDue {
-		e.nextSweep = now.Add(bus.UntilNextTick(now, sweepInterval))
+		e.nextSweep = now.Add(tick.UntilNextTick(now, sweepInterval))
 	}
 
 	known := e.knownNodes()

@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/workload"
 )
 
@@ -52,7 +53,7 @@ func (s *Service) identifyWorkload(authReq *authRequest, claimed access.Credenti
 
 // hasLostSigner reports whether the key that signed a workload's token was withdrawn after identifyWorkload verified it.
 // The login had no hold then, so the withdrawal may already be confirmed.
-func (s *Service) hasLostSigner(identity Request, machine bus.User) bool {
+func (s *Service) hasLostSigner(identity Request, machine record.User) bool {
 	return identity.workload.ID != "" && s.view.State().IsSignerWithdrawn(machine, identity.workload)
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -28,9 +29,9 @@ func (v *workloadView) State() access.State      { return v.state }
 func newWorkloadView(t *testing.T) *workloadView {
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	public, err := x509.MarshalPKIXPublicKey(key.Public())
-	grant := bus.AccountGrant{Account: "shop", Mode: bus.AccountFull}
-	machine := bus.User{V: bus.UserVersion, Key: bus.RandomPublicKey(), Handle: "deploy", Role: bus.Member, Status: bus.Active, Machine: true}.
-		WithAccountGrants([]bus.AccountGrant{grant}).
+	grant := record.AccountGrant{Account: "shop", Mode: bus.AccountFull}
+	machine := record.User{V: record.UserVersion, Key: record.RandomPublicKey(), Handle: "deploy", Role: bus.Member, Status: bus.Active, Machine: true}.
+		WithAccountGrants([]record.AccountGrant{grant}).
 		WithWorkloadLogins([]bus.WorkloadLogin{{
 			ID: "9f86d081884c7d65", Name: "main", Audience: "unibus://c/deploy/main",
 			Issuer: "ci", Account: "shop", Claims: []bus.Claim{{Name: "repository_id", Value: "74"}},

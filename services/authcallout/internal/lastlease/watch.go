@@ -12,8 +12,8 @@ import (
 	"sync"
 	"time"
 
-	"unibus.internal/bus"
 	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -99,7 +99,7 @@ func Watch(ctx context.Context, cfg Config) {
 		}
 		select {
 		case <-ctx.Done():
-		case <-bus.NextTick(time.Now(), checkInterval):
+		case <-tick.NextTick(time.Now(), checkInterval):
 		}
 	}
 }

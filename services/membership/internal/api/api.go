@@ -39,6 +39,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
@@ -95,7 +96,7 @@ type Config struct {
 	ConnEvents  *connevents.Tracker // why logins were rejected and why connections were closed
 	StreamAudit *streamaudit.Recorder
 
-	NodeAddresses  func() string  // the value of bus.NodesHeader; may be nil
+	NodeAddresses  func() string  // the value of protocol.NodesHeader; may be nil
 	Bridge         *bridge.Bridge // serves WebSocket; nil if WebSocket is turned off
 	BrowserOrigins []string       // origins of the web pages that may use WebSocket and /read
 
@@ -249,7 +250,7 @@ func newRouter(checker *health.Checker, openAPIDoc []byte, auth *authMiddleware,
 		r.MethodFunc(method, "/livez", serveLivez)
 	}
 
-	r.Get(bus.WebSocketPath, auth.handleWebSocket)
+	r.Get(protocol.WebSocketPath, auth.handleWebSocket)
 	r.Get(route.SSOPath, auth.handleSSOOffer)
 	r.Get("/openapi.json", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/services/membership/internal/accounts/appwatch"
 	"unibus.internal/services/membership/internal/api/route"
 	"unibus.internal/services/membership/internal/watch/departed"
@@ -45,7 +46,7 @@ func unquoteName(s string) string {
 // maySeeStats reports whether a user with this role may see the names and statistics of an account's streams and
 // consumers. A member needs full or read-only access to the account, with which they could ask the servers themselves.
 // Admins and auditors need no grant, so the statistics must never reveal the content of a stream.
-func maySeeStats(role bus.Role, user bus.User, account bus.AppAccount, now time.Time) bool {
+func maySeeStats(role bus.Role, user record.User, account bus.AppAccount, now time.Time) bool {
 	grant, isGranted := user.GrantFor(account, now)
 	return role.MayInspect() || (isGranted && grant.MayInspectStreams())
 }

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/sig"
 	"unibus.internal/bus/wire/apibody"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/change"
@@ -52,7 +53,7 @@ type caller struct {
 	remoteAddr string      // the client's address, for the audit log
 	admin      *admin.Live // reads and changes records on behalf of the caller, who need not be an admin
 
-	knowsTopics   bool                           // the client has sent bus.TopicsFeature
+	knowsTopics   bool                           // the client has sent protocol.TopicsFeature
 	knowsAuditors bool                           // the client has sent bus.AuditorFeature
 	rightsSupport                                // which account permissions the client understands
 	reauthorize   func(state access.State) error // authorizes the caller again for the same request
@@ -114,7 +115,7 @@ func (m *authMiddleware) newExchange(w http.ResponseWriter, r *http.Request, rou
 func (e *exchange) newCaller() *caller {
 	return &caller{
 		key: e.key, requestID: e.requestID, remoteAddr: e.remoteAddr.String(),
-		knowsTopics: hasFeature(e.r.Header, bus.TopicsFeature), knowsAuditors: hasFeature(e.r.Header, bus.AuditorFeature),
+		knowsTopics: hasFeature(e.r.Header, protocol.TopicsFeature), knowsAuditors: hasFeature(e.r.Header, bus.AuditorFeature),
 		rightsSupport: rightsSupportOf(e.r.Header),
 	}
 }
@@ -172,7 +173,7 @@ func (m *authMiddleware) handler(a *api, o *operation) http.HandlerFunc {
 
 			// If the Host header may be why the signature was rejected, tell the client.
 			if mismatch := hostMismatch(r, m.cfg.Authorities); mismatch != "" && bus.CodeOf(err) == bus.Unauthenticated {
-				w.Header().Set(bus.HostStatusHeader, mismatch)
+				w.Header().Set(protocol.HostStatusHeader, mismatch)
 			}
 			x.writeError(x.markNoEffect(err)) // nothing was changed, so the client may try another node
 			return
@@ -181,9 +182,9 @@ func (m *authMiddleware) handler(a *api, o *operation) http.HandlerFunc {
 
 		// Tell the client which process answered, so that it can bind later signatures to it. Users also get the nodes'
 		// addresses.
-		w.Header().Set(bus.ProcessIDHeader, m.processID)
+		w.Header().Set(protocol.ProcessIDHeader, m.processID)
 		if x.caller != nil && m.cfg.NodeAddresses != nil {
-			w.Header().Set(bus.NodesHeader, m.cfg.NodeAddresses())
+			w.Header().Set(protocol.NodesHeader, m.cfg.NodeAddresses())
 		}
 		x.serve(a)
 	}
@@ -525,16 +526,16 @@ func (e *exchange) serve(a *api) {
 	}
 }
 
-// hostMismatch explains whether the Host header may be why a signature was rejected. It returns bus.HostChanged if Host
-// differs from the host that the client says it requested, bus.HostUnknown if Host is not one of this node's
+// hostMismatch explains whether the Host header may be why a signature was rejected. It returns protocol.HostChanged if Host
+// differs from the host that the client says it requested, protocol.HostUnknown if Host is not one of this node's
 // authorities, and otherwise "". The result reveals nothing about the sender.
 func hostMismatch(r *http.Request, authorities []string) string {
-	requestedHost := r.Header.Get(bus.RequestedHostHeader)
+	requestedHost := r.Header.Get(protocol.RequestedHostHeader)
 	switch {
 	case requestedHost != "" && !sig.HasAuthority(r, []string{requestedHost}):
-		return bus.HostChanged
+		return protocol.HostChanged
 	case !sig.HasAuthority(r, authorities):
-		return bus.HostUnknown
+		return protocol.HostUnknown
 	}
 	return ""
 }
@@ -554,7 +555,7 @@ func (e *exchange) writeError(err error) {
 	e.discardBody()
 
 	doc, header := problem.New(err, e.requestID)
-	e.code = bus.Code(doc.Type[len(bus.ProblemType):]) // the type is a fixed prefix followed by the error code
+	e.code = bus.Code(doc.Type[len(protocol.ProblemType):]) // the type is a fixed prefix followed by the error code
 	if e.code == bus.Internal {
 		e.auth.cfg.Log.Error("internal error", "request", e.requestID, "route", e.route, "err", err)
 	}

@@ -23,6 +23,7 @@ import (
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/services/membership/internal/api/problem"
 	"unibus.internal/services/membership/internal/api/throttle"
 	"unibus.internal/services/membership/internal/api/webhook"
@@ -272,7 +273,7 @@ func TestSlowBodyTimesOut(t *testing.T) {
 // the hook. The creator's requests do not use the hook's slots either.
 func TestHooksHaveSeparateConcurrencyLimit(t *testing.T) {
 	s, _ := newTestServer(t, nil) // with one slot for each member
-	creator := bus.RandomPublicKey()
+	creator := record.RandomPublicKey()
 	startReading := func() (release func(), err error) {
 		x := s.auth.newExchange(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, webhook.PostPath, nil), webhook.PostPath)
 		return webhookGate{x}.AcquireBodyReader()

@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/apibody"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/services/membership/internal/api/route"
 )
 
@@ -31,13 +32,13 @@ const (
 // handler checks for an admin itself.
 func batchOperations() []operation {
 	slots := make(chan struct{}, maxConcurrentBatches)
-	return []operation{newOperation[apibody.Batch, bus.BatchResponses](route.Spec{
+	return []operation{newOperation[apibody.Batch, protocol.BatchResponses](route.Spec{
 		ID: batchOperationID, Method: http.MethodPost, Path: "/v1/batch", Tag: "cluster", Summary: "Send several requests at once",
 		Detail: "Requires the admin role. The requests run concurrently, in no particular order, and each gets its own " +
 			"response. Encode each request's JSON body as base64, or leave it empty if the request has none. A batch " +
 			"can't contain file transfers, requests with large bodies or other batches.",
-		Body:     apibody.Batch{Requests: []bus.BatchRequest{{Method: http.MethodPut, Path: "/v1/rooms/ops/members/alice", Body: []byte(`{"role":"writer"}`)}}},
-		Response: bus.BatchResponses{Answers: []bus.BatchResponse{{Status: http.StatusOK, Body: []byte(`{"what":"alice is writer of room ops"}`)}}},
+		Body:     apibody.Batch{Requests: []protocol.BatchRequest{{Method: http.MethodPut, Path: "/v1/rooms/ops/members/alice", Body: []byte(`{"role":"writer"}`)}}},
+		Response: protocol.BatchResponses{Answers: []protocol.BatchResponse{{Status: http.StatusOK, Body: []byte(`{"what":"alice is writer of room ops"}`)}}},
 		Errors:   []int{http.StatusForbidden},
 	}, meShow, []int{http.StatusOK}, func(a *api, x *exchange, in *apibody.Batch) error {
 		if !x.caller.isAdmin() { // a batch would bypass the per-request rate limit of non-admins
@@ -51,7 +52,7 @@ func batchOperations() []operation {
 			return x.markNoEffect(bus.E(bus.Unavailable, "this node has too many batches in flight"))
 		}
 
-		out := bus.BatchResponses{Answers: make([]bus.BatchResponse, len(in.Requests))}
+		out := protocol.BatchResponses{Answers: make([]protocol.BatchResponse, len(in.Requests))}
 		var running sync.WaitGroup
 		for i, r := range in.Requests {
 			running.Go(func() { out.Answers[i] = x.serveBatchItem(a, r) })
@@ -66,7 +67,7 @@ func batchOperations() []operation {
 // serveBatchItem serves one request of a batch on behalf of the batch's authenticated caller, and returns the buffered
 // response. The request gets its own ID in the log and the audit log. Nested batches, enrollments and routes that read
 // their own body are rejected.
-func (e *exchange) serveBatchItem(a *api, in bus.BatchRequest) bus.BatchResponse {
+func (e *exchange) serveBatchItem(a *api, in protocol.BatchRequest) protocol.BatchResponse {
 	w := &responseBuffer{header: http.Header{}}
 	item := &exchange{
 		auth: e.auth, w: w, r: e.r, body: in.Body, requestID: newRequestID(), start: e.auth.cfg.Now(),
@@ -102,7 +103,7 @@ func (e *exchange) serveBatchItem(a *api, in bus.BatchRequest) bus.BatchResponse
 		item.serve(a)
 	}()
 
-	return bus.BatchResponse{Status: w.status, Effect: w.header.Get(bus.EffectHeader), Body: w.body.Bytes()}
+	return protocol.BatchResponse{Status: w.status, Effect: w.header.Get(protocol.EffectHeader), Body: w.body.Bytes()}
 }
 
 // responseBuffer is an http.ResponseWriter that buffers the response.

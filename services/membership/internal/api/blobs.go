@@ -16,7 +16,9 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/seal"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/room/files"
 	"unibus.internal/services/membership/internal/api/problem"
 	"unibus.internal/services/membership/internal/api/route"
@@ -274,7 +276,7 @@ func (a *api) getBlob(x *exchange, in *getBlobRequest) error {
 
 	// Only a whole file can be checked against its digest. Skip the check if the client does it itself.
 	result := transferDone
-	mustVerify := length == blob.Size && in.DigestCheck != bus.DigestCheckClient
+	mustVerify := length == blob.Size && in.DigestCheck != protocol.DigestCheckClient
 	if err := a.sendBlob(x, in.Room, blob, offset, length, mustVerify); err != nil {
 		// The status has already been sent, so no error response is possible. The client notices that the body is too
 		// short.
@@ -289,7 +291,7 @@ func (a *api) getBlob(x *exchange, in *getBlobRequest) error {
 // sendBlob writes a part of a stored file to the response. The part begins at offset, and remaining is its length. It
 // stops if the caller loses access. If mustVerify is set, it compares the bytes with the file's digest before it sends
 // the last chunk, so that a corrupt file never arrives complete.
-func (a *api) sendBlob(x *exchange, room bus.RoomID, blob bus.StoredBlob, offset, remaining int64, mustVerify bool) error {
+func (a *api) sendBlob(x *exchange, room bus.RoomID, blob record.StoredBlob, offset, remaining int64, mustVerify bool) error {
 	ctl := http.NewResponseController(x.w)
 	var sum hash.Hash
 	if mustVerify {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // describeCongestion names a congested link between two nodes, as the likely reason for a delay. It returns "" if there
@@ -23,7 +24,7 @@ func (e *exchange) describeCongestion() string {
 
 // addCongestionHint adds any congested link between nodes to the error response p. Without this, a timeout caused by
 // congestion would look like a missing quorum.
-func (e *exchange) addCongestionHint(p *bus.Problem) {
+func (e *exchange) addCongestionHint(p *protocol.Problem) {
 	if congestion := e.describeCongestion(); congestion != "" {
 		p.Detail += "; " + congestion
 		p.Hint = cmp.Or(p.Hint, "to see which connections are sending the most, an admin can run: unibusctl conn list --busiest")

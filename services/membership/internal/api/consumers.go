@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/apibody"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/services/membership/internal/api/route"
 )
 
@@ -33,8 +34,8 @@ func (r *deleteConsumerRequest) check(*caller) error {
 	if _, err := bus.ParseConsumerName(r.Consumer); err != nil {
 		return err
 	}
-	if isQueue := strings.HasPrefix(r.Consumer, bus.SharedConsumerPrefix); isQueue != (r.User == "") {
-		return invalidf("specify the user who owns the consumer, or omit the user for a queue (a name that starts with %s)", bus.SharedConsumerPrefix)
+	if isQueue := strings.HasPrefix(r.Consumer, protocol.SharedConsumerPrefix); isQueue != (r.User == "") {
+		return invalidf("specify the user who owns the consumer, or omit the user for a queue (a name that starts with %s)", protocol.SharedConsumerPrefix)
 	}
 	return nil
 }

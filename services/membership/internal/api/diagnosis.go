@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/apibody"
+	"unibus.internal/internal/account/connreport"
 	"unibus.internal/services/membership/internal/accounts/connevents"
 	"unibus.internal/services/membership/internal/api/route"
 )
@@ -124,7 +125,7 @@ func diagnosisOperations() []operation {
 		Kind: bus.Refusal, NKey: exampleMember.NKey, Handle: exampleMember.Handle, Account: "shop", Token: "5f2c9a1b7d3e8c40",
 		Reason: "token_ended", Count: 12, First: at, Last: at, Node: "n1", Address: "192.0.2.7",
 	}
-	refusal.Explanation = refusal.Explain()
+	refusal.Explanation = connreport.Explain(refusal)
 
 	errors := []int{http.StatusForbidden, http.StatusNotFound}
 	return []operation{

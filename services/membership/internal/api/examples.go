@@ -5,7 +5,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/apibody"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/audit"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/health/condition"
 )
 
@@ -39,10 +41,10 @@ var (
 	}
 	exampleAccess = bus.AccessInfo{
 		User: exampleUser, Admitted: true, Reason: "active", Rooms: []bus.RoomGrant{exampleGrant},
-		Publish: []bus.SubjectRule{{Subject: bus.RoomPublish("ops", exampleAlice), Room: "ops", Role: bus.Writer}},
+		Publish: []bus.SubjectRule{{Subject: protocol.RoomPublish("ops", exampleAlice), Room: "ops", Role: bus.Writer}},
 		Subscribe: []bus.SubjectRule{
-			{Subject: bus.InboxSubscribe(exampleAlice)},
-			{Subject: bus.RoomSubscribe("ops"), Room: "ops", Role: bus.Writer},
+			{Subject: protocol.InboxSubscribe(exampleAlice)},
+			{Subject: protocol.RoomSubscribe("ops"), Room: "ops", Role: bus.Writer},
 		},
 	}
 	exampleChange = bus.Change{
@@ -88,7 +90,7 @@ var (
 	}
 	exampleMessage = bus.StoredMessage{
 		Seq: 42, Time: exampleTime, Sender: exampleAlice, NKey: exampleAlice.NKey(), Topic: "log.n1",
-		Headers: []bus.MessageHeader{{Name: bus.MessageIDHeader, Value: "c2pG3mJqUQWk"}}, Data: []byte("disk 91 % full"),
+		Headers: []bus.MessageHeader{{Name: protocol.MessageIDHeader, Value: "c2pG3mJqUQWk"}}, Data: []byte("disk 91 % full"),
 	}
 	exampleMember = bus.MemberInfo{
 		SignPub: exampleAlice, NKey: exampleAlice.NKey(), Handle: "alice", Role: bus.Owner, Status: bus.Present,
@@ -104,7 +106,7 @@ var (
 	}
 	exampleInviteCreated = bus.InviteCreated{InviteInfo: exampleInvite, Token: string(exampleToken)}
 	exampleHook          = bus.HookInfo{
-		Room: "alerts", Name: "alertmanager", Handle: bus.HookHandle(exampleAlice), SignPub: exampleAlice,
+		Room: "alerts", Name: "alertmanager", Handle: record.HookHandle(exampleAlice), SignPub: exampleAlice,
 		NKey: exampleAlice.NKey(), Topic: "alertmanager",
 		CreatedAt: exampleTime, CreatedBy: exampleAlice.NKey(),
 		Secrets: []bus.HookSecretInfo{{SeenBy: exampleAlice.NKey(), Handle: "alice", MadeAt: exampleTime}}, Revision: 14,

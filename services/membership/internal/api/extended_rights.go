@@ -7,14 +7,17 @@ import (
 	"sync"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
+	"unibus.internal/internal/control/ssorule"
 )
 
 // This file protects application account permissions from older clients, which don't know extended permissions such as
 // presets. Such a client could misread or drop them: without its presets a grant has no allow list, and so would read
 // as allowing everything.
 
-// rightsSupport says which account permissions a client understands, according to its bus.FeaturesHeader.
+// rightsSupport says which account permissions a client understands, according to its protocol.FeaturesHeader.
 type rightsSupport struct {
 	knowsRights     bool // bus.RightsFeature
 	knowsReadStream bool // bus.ReadStreamFeature
@@ -176,7 +179,7 @@ func clientTooOldError(holder string, current bus.AccountRights) error {
 		features += "," + bus.ReadStreamFeature
 	}
 	return bus.E(bus.Conflict, "this client is too old for the grant of %s, and would drop these permissions: %s", holder, current).
-		WithHint("upgrade the client; if you wrote your own HTTP client, send the header %s: %s", bus.FeaturesHeader, features)
+		WithHint("upgrade the client; if you wrote your own HTTP client, send the header %s: %s", protocol.FeaturesHeader, features)
 }
 
 // checkGrantNotDropped returns an error if a grant request from an older client would drop permissions that the client
@@ -192,7 +195,7 @@ func (c *caller) checkGrantNotDropped(in *grantRequest) error {
 // checkUserGrantNotDropped protects u's grant for an application account from an outdated client. Such a client can't
 // read newer kinds of permission, so it could overwrite them without its user ever seeing them. The function returns an
 // error if the request would do that, to the current grant or to one that is scheduled for later.
-func (c *caller) checkUserGrantNotDropped(u bus.User, in *grantRequest) error {
+func (c *caller) checkUserGrantNotDropped(u record.User, in *grantRequest) error {
 	if in.Rights == nil {
 		return nil
 	}
@@ -227,7 +230,7 @@ func (c *caller) checkUserGrantNotDropped(u bus.User, in *grantRequest) error {
 func (c *caller) checkGroupRightsNotDropped(next bus.SSOSettings) error {
 	stored, _ := access.SSO(c.state)
 	for _, group := range next.Groups {
-		for _, current := range stored.AccountsOf([]string{group.Group}) {
+		for _, current := range ssorule.AccountsOf(stored.SSOSettings, []string{group.Group}) {
 			i := slices.IndexFunc(group.Accounts, func(requested bus.AccountAccess) bool { return requested.Account == current.Account })
 			if i < 0 { // the account is removed from the group altogether
 				continue

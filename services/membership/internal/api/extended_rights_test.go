@@ -9,6 +9,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/apibody"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/internal/control/record"
 )
 
 // An older client sees the mode extended wherever a response has such rights, and the view that the response came from keeps its own.
@@ -52,7 +54,7 @@ func TestOlderClientKeepsReadOnly(t *testing.T) {
 		"topics,rights":      {"extended", "patterns"},
 		"rights,read-stream": {"patterns", "patterns"},
 	} {
-		c := &caller{rightsSupport: rightsSupportOf(http.Header{bus.FeaturesHeader: {features}})}
+		c := &caller{rightsSupport: rightsSupportOf(http.Header{protocol.FeaturesHeader: {features}})}
 		seen := c.maskUnknownRights([]bus.AccountRights{bus.ReadOnlyRights(), bucket}).([]bus.AccountRights)
 		if got := [2]bus.AccountMode{seen[0].Mode, seen[1].Mode}; got != want {
 			t.Errorf("features %q: the client sees the modes %v, want %v", features, got, want)
@@ -88,11 +90,11 @@ func TestOlderClientKeepsExtendedRights(t *testing.T) {
 // An older client cannot ask for an exception, so its expiry would end the presets that were to follow the present grant.
 func TestOlderClientKeepsLaterPresets(t *testing.T) {
 	now := time.Now()
-	lasting := bus.AccountGrant{Account: "shop"}
+	lasting := record.AccountGrant{Account: "shop"}
 	exception := lasting
 	lasting.Mode, lasting.Presets = bus.AccountPatterns, []bus.Preset{"read-bucket:carts"}
 	exception.Mode, exception.ExpiresAt, exception.Afterwards = bus.AccountFull, new(now.Add(time.Hour)), &lasting
-	u := bus.User{Handle: "web"}.WithAccountGrants([]bus.AccountGrant{exception})
+	u := record.User{Handle: "web"}.WithAccountGrants([]record.AccountGrant{exception})
 	full, later := &exception.AccountRights, apibody.PatchTime{Set: true, Value: new(now.Add(2 * time.Hour))}
 	for name, c := range map[string]struct {
 		request                grantRequest

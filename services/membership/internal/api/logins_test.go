@@ -6,13 +6,14 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/apibody"
+	"unibus.internal/internal/control/record"
 )
 
 // Pages have every entry once, and split no user.
 func TestPageByUser(t *testing.T) {
 	var keys []bus.UserKey
 	for range 400 {
-		keys = append(keys, bus.RandomPublicKey())
+		keys = append(keys, record.RandomPublicKey())
 	}
 	slices.SortFunc(keys, func(a, b bus.UserKey) int { return slices.Compare(a[:], b[:]) })
 	var all, got []string

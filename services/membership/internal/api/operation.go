@@ -14,6 +14,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/lease"
@@ -369,7 +370,7 @@ func (e *exchange) writeResult(out any, err error) error {
 
 // markNoEffect sets the header that tells the client that nothing was changed, and returns err.
 func (e *exchange) markNoEffect(err error) error {
-	e.w.Header().Set(bus.EffectHeader, bus.EffectNone)
+	e.w.Header().Set(protocol.EffectHeader, protocol.EffectNone)
 	return err
 }
 

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/room/files"
 	"unibus.internal/internal/wording"
 	"unibus.internal/services/membership/internal/api/problem"
@@ -153,7 +154,7 @@ func (m *quotaManager) chargeChange(c *caller, act action, bodySize int) error {
 
 // quotaExceededError returns the error for a used-up quota, which the messages call a budget. Its hint says how an
 // admin can raise the quota.
-func quotaExceededError(code bus.Code, u bus.User, what string) *bus.Error {
+func quotaExceededError(code bus.Code, u record.User, what string) *bus.Error {
 	return bus.E(code, "the budget of %s is used up: %s", u.Handle, what).
 		WithHint("check your quota with `unibusctl whoami`; an admin can raise it "+
 			"with: unibusctl user set %s --quota %d", u.Handle, 2*max(u.Budget, 1))
@@ -188,7 +189,7 @@ func (m *quotaManager) checkRoomGrowth(ctx context.Context, c *caller, r bus.Roo
 func (m *quotaManager) checkRoomQuota(
 	ctx context.Context, c *caller, payerKey bus.UserKey, newRooms, clusterBytes, chargedBytes int64,
 ) (release func(), err error) {
-	return m.lockAndCheck(ctx, c, payerKey, func(payer bus.User, quota bus.Budget) error {
+	return m.lockAndCheck(ctx, c, payerKey, func(payer record.User, quota bus.Budget) error {
 		switch reserved, capacity := m.clusterSpace(ctx); {
 		case clusterBytes > 0 && capacity == 0: // the capacity is unknown
 			return bus.E(bus.Unavailable, "cannot check how much space is left for durable rooms; try again").
@@ -214,7 +215,7 @@ func (m *quotaManager) checkRoomQuota(
 // checkHookQuota returns an error if the member has used up their quota of hooks. Otherwise the quota stays locked
 // until release is called, so create the hook before that.
 func (m *quotaManager) checkHookQuota(ctx context.Context, c *caller) (release func(), err error) {
-	return m.lockAndCheck(ctx, c, c.key, func(payer bus.User, quota bus.Budget) error {
+	return m.lockAndCheck(ctx, c, c.key, func(payer record.User, quota bus.Budget) error {
 		if !quota.Hooks.Allows(1) {
 			return quotaExceededError(bus.Conflict, payer,
 				fmt.Sprintf("%d hooks made; revoked ones do not count", quota.Hooks.Used))
@@ -226,7 +227,7 @@ func (m *quotaManager) checkHookQuota(ctx context.Context, c *caller) (release f
 // lockAndCheck locks the quota of the user who is charged for a change, and calls check with it. If check succeeds, the
 // lock is held until release is called. Nothing is locked or checked if the caller is an admin.
 func (m *quotaManager) lockAndCheck(
-	ctx context.Context, c *caller, payerKey bus.UserKey, check func(payer bus.User, quota bus.Budget) error,
+	ctx context.Context, c *caller, payerKey bus.UserKey, check func(payer record.User, quota bus.Budget) error,
 ) (release func(), err error) {
 	if c.isAdmin() {
 		return func() {}, nil

@@ -8,6 +8,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/audit"
+	"unibus.internal/internal/control/record"
 )
 
 // A file that replaces another one needs only the space by which it is larger. During the upload, no other
@@ -56,7 +57,7 @@ func TestRoomGrowthIsChargedToCaller(t *testing.T) {
 			release()
 		}
 	}
-	release, err := b.checkRoomGrowth(t.Context(), &caller{access: &access.Access{User: bus.User{Role: bus.Admin}}}, room, 3<<30)
+	release, err := b.checkRoomGrowth(t.Context(), &caller{access: &access.Access{User: record.User{Role: bus.Admin}}}, room, 3<<30)
 	if err != nil {
 		t.Fatal("an admin has no limits:", err)
 	}

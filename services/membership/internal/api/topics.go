@@ -7,15 +7,16 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 )
 
 // This file adapts responses to memberships that are limited to some topics, and to older clients that don't know about
 // such limits.
 
-// hasFeature reports whether a request lists a feature in bus.FeaturesHeader.
+// hasFeature reports whether a request lists a feature in protocol.FeaturesHeader.
 func hasFeature(h http.Header, feature string) bool {
-	return slices.ContainsFunc(strings.Split(strings.Join(h.Values(bus.FeaturesHeader), ","), ","),
+	return slices.ContainsFunc(strings.Split(strings.Join(h.Values(protocol.FeaturesHeader), ","), ","),
 		func(s string) bool { return strings.TrimSpace(s) == feature })
 }
 
@@ -42,7 +43,7 @@ func (c *caller) requireTopicsFeature(id bus.RoomID) error {
 		return nil
 	}
 	return bus.E(bus.Forbidden, "you are limited to some topics of room %s, and this client is too old to support topic permissions", id).
-		WithHint("upgrade the client; if you wrote your own HTTP client, send the header %s: %s", bus.FeaturesHeader, bus.TopicsFeature)
+		WithHint("upgrade the client; if you wrote your own HTTP client, send the header %s: %s", protocol.FeaturesHeader, protocol.TopicsFeature)
 }
 
 // visibleRole returns the role to show for a membership that is limited to topics. An older client gets bus.LimitedRole

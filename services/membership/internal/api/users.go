@@ -13,6 +13,7 @@ import (
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/services/membership/internal/api/route"
 	"unibus.internal/services/membership/internal/api/schema"
 )
@@ -54,7 +55,7 @@ func userNotFound(name apibody.UserName) error {
 // findUser looks up a user by username or key, subject to what the caller may see. Admins and auditors find every user.
 // Other callers can find themselves, active users, and current or former members of room, which may be "". Any other
 // user is reported as not found, exactly like an unknown one.
-func (c *caller) findUser(name apibody.UserName, room bus.RoomID) (bus.User, error) {
+func (c *caller) findUser(name apibody.UserName, room bus.RoomID) (record.User, error) {
 	u, _, err := c.state.Find(string(name))
 	code := bus.CodeOf(err)
 	_, _, isInRoom := c.state.Membership(room, u.Key)
@@ -62,11 +63,11 @@ func (c *caller) findUser(name apibody.UserName, room bus.RoomID) (bus.User, err
 
 	switch {
 	case code == bus.Internal && c.isAdminOrAuditor(): // an unreadable record
-		return bus.User{}, err
+		return record.User{}, err
 	case err == nil && isVisible:
 		return u, nil
 	}
-	return bus.User{}, userNotFound(name)
+	return record.User{}, userNotFound(name)
 }
 
 // lookupUserKey returns the named user's key, or the zero key if the user is unknown or not visible to the caller. This

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/workload"
 	"unibus.internal/services/membership/internal/api/bridge"
@@ -17,7 +18,7 @@ import (
 // nats-server. The request is not signed, because browsers and standard NATS clients can't do that. The connection
 // counts as unauthenticated until its NATS login has succeeded.
 func (m *authMiddleware) handleWebSocket(w http.ResponseWriter, r *http.Request) {
-	x := m.newExchange(w, r, bus.WebSocketPath)
+	x := m.newExchange(w, r, protocol.WebSocketPath)
 	defer x.logRequest()
 
 	if err := m.checkUpgrade(x); err != nil {

@@ -3,14 +3,14 @@ package node
 import "strings"
 
 // Addresses returns the addresses at which clients can reach each known node, formatted as the value of
-// bus.NodesHeader.
+// protocol.NodesHeader.
 func (n *Node) Addresses() string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.addresses
 }
 
-// formatAddresses formats the nodes' API and NATS addresses for bus.NodesHeader.
+// formatAddresses formats the nodes' API and NATS addresses for protocol.NodesHeader.
 func formatAddresses(nodes []peer) string {
 	var entries []string
 	for _, p := range nodes {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // Exactly one node writes that the first node has failed, and that it is back.
@@ -32,7 +33,7 @@ func TestOwnReturnIsNoReturnOfAPeer(t *testing.T) {
 	audit := func(e bus.AuditEntry) { t.Errorf("the audit log has %q", e.Detail) }
 	n := &Node{cfg: Config{Node: "n2", Audit: audit}, auditedStatus: map[string]bus.NodeStatus{}}
 	now := time.Now()
-	first := bus.NodeReport{Node: "n1", Able: true}
+	first := protocol.NodeReport{Node: "n1", Able: true}
 	n.auditPeerChanges(healthInput{now: now, peers: []peer{{NodeReport: first, lastSeen: now.Add(-time.Minute)}}})
 	now = now.Add(3 * time.Second)
 	n.auditPeerChanges(healthInput{now: now, operational: true, peers: []peer{{NodeReport: first, lastSeen: now}}})
@@ -53,7 +54,7 @@ func TestOwnRestartIsAudited(t *testing.T) {
 		n := &Node{cfg: Config{Node: "n3", Audit: audit}, supervisor: &supervisor{}}
 		step := func(reason, server string) {
 			n.supervisor.stopReason = reason
-			n.auditRestart(bus.NodeReport{Able: server != ""}, func() string { return server })
+			n.auditRestart(protocol.NodeReport{Able: server != ""}, func() string { return server })
 		}
 		step("", "old")
 		step(c.reason, "")

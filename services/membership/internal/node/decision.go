@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/health/condition"
 	"unibus.internal/services/membership/internal/node/reporting"
 )
@@ -49,7 +50,7 @@ type fault struct {
 
 // peer is the last report of another node.
 type peer struct {
-	bus.NodeReport
+	protocol.NodeReport
 	lastSeen       time.Time     // time of its last report, by our clock
 	returnedAt     time.Time     // when it last reported after a silence, or after it was out of service
 	rawClockOffset time.Duration // its clock minus ours, too low by the report's network delay

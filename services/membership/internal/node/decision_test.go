@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/services/membership/internal/node/reporting"
 )
 
@@ -78,7 +79,7 @@ func TestAtMostOneNodeLeavesService(t *testing.T) {
 		type machine struct {
 			healthInput
 			verdict decision
-			report  bus.NodeReport
+			report  protocol.NodeReport
 			ill     bool
 		}
 		nodes, cut := []*machine{}, [3][3]bool{}
@@ -99,7 +100,7 @@ func TestAtMostOneNodeLeavesService(t *testing.T) {
 				}
 				was := m.verdict.outOfService
 				m.verdict = evaluate(m.healthInput)
-				m.report = bus.NodeReport{
+				m.report = protocol.NodeReport{
 					Node: m.node, Able: len(m.verdict.faults) == 0, Away: m.verdict.outOfService,
 					Grant: m.verdict.permit.holderIfValid(now),
 				}

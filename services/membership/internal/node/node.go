@@ -16,7 +16,9 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 	"unibus.internal/services/membership/internal/guard/clockguard"
 	"unibus.internal/services/membership/internal/node/links"
 	"unibus.internal/services/membership/internal/node/repair"
@@ -79,7 +81,7 @@ type Node struct {
 	health              serverHealth
 	peers               map[string]*peer
 	decision            decision
-	lastReport          bus.NodeReport
+	lastReport          protocol.NodeReport
 	lastReportAt        time.Time
 	auditedStatus       map[string]bus.NodeStatus // the status of each peer that was last written to the audit log
 	pendingStopReason   string                    // why this node stopped its server, until that is in the audit log
@@ -149,7 +151,7 @@ func (n *Node) Run(ctx context.Context) {
 	reports := make(chan *nats.Msg, 256)
 	statsMsgs := make(chan *nats.Msg, 64)
 	for subject, ch := range map[string]chan *nats.Msg{
-		bus.NodeSubjects:            reports,
+		protocol.NodeSubjects:       reports,
 		reporting.StatsSubject("*"): statsMsgs,
 	} {
 		sub, err := n.cfg.Conn.ChanSubscribe(subject, ch)
@@ -247,7 +249,7 @@ func (n *Node) runChecks(ctx context.Context, results chan<- checkResult) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-bus.NextTick(began, reporting.CheckInterval):
+		case <-tick.NextTick(began, reporting.CheckInterval):
 		}
 	}
 }
@@ -257,7 +259,7 @@ func wallClock(now func() time.Time) time.Time { return now().Round(0) }
 
 // wireReport is a health report as it is published.
 type wireReport struct {
-	bus.NodeReport
+	protocol.NodeReport
 	repair.Report
 	// Unrepaired describes, by stream, the losses in application streams that can't be repaired. Backups read it.
 	Unrepaired map[string]string `json:"unrepaired,omitempty"`
@@ -334,7 +336,7 @@ func (n *Node) dropRemovedPeers(now time.Time) {
 
 // evaluateHealth decides whether this node stays in service, and applies the decision. It returns the inputs of the
 // decision, and the resulting health report.
-func (n *Node) evaluateHealth() (healthInput, bus.NodeReport) {
+func (n *Node) evaluateHealth() (healthInput, protocol.NodeReport) {
 	now := n.cfg.Now()
 	n.dropRemovedPeers(now)
 
@@ -359,7 +361,7 @@ func (n *Node) evaluateHealth() (healthInput, bus.NodeReport) {
 }
 
 // reportIfChanged calls report, unless the health report is the same as the previous one.
-func (n *Node) reportIfChanged(input healthInput, report bus.NodeReport) {
+func (n *Node) reportIfChanged(input healthInput, report protocol.NodeReport) {
 	if !reflect.DeepEqual(report, n.lastReport) {
 		n.report(input, report)
 	}
@@ -367,7 +369,7 @@ func (n *Node) reportIfChanged(input healthInput, report bus.NodeReport) {
 
 // report publishes this node's health report, updates its view of the cluster, and writes any outages and restarts to
 // the audit log.
-func (n *Node) report(input healthInput, report bus.NodeReport) {
+func (n *Node) report(input healthInput, report protocol.NodeReport) {
 	n.lastReport = report
 	n.lastReportAt = input.now
 
@@ -386,7 +388,7 @@ func (n *Node) report(input healthInput, report bus.NodeReport) {
 		NodeReport: report, Report: n.repairs.Report(), Unrepaired: n.repairs.UnrepairedStreams(), IsUninspected: isUninspected,
 	}
 	if data, err := json.Marshal(wire); err == nil {
-		_ = n.cfg.Conn.Publish(bus.NodeSubject(n.cfg.Node), data) // without a connection the report is lost
+		_ = n.cfg.Conn.Publish(protocol.NodeSubject(n.cfg.Node), data) // without a connection the report is lost
 	}
 
 	n.updateClusterView(input, report)
@@ -395,9 +397,9 @@ func (n *Node) report(input healthInput, report bus.NodeReport) {
 }
 
 // newReport returns this node's health report, without the times, so that it can be compared with the previous one.
-func (n *Node) newReport(input healthInput, d decision) bus.NodeReport {
+func (n *Node) newReport(input healthInput, d decision) protocol.NodeReport {
 	ready, why := n.cfg.Ready()
-	report := bus.NodeReport{
+	report := protocol.NodeReport{
 		V: 1, Node: n.cfg.Node, API: n.cfg.APIAddress, NATS: n.cfg.NATSAddress,
 		Able:  input.operational && len(d.faults) == 0, // healthy, with its services running
 		Away:  n.OutOfServiceReason() != "",            // out of service
@@ -417,7 +419,7 @@ func (n *Node) newReport(input healthInput, d decision) bus.NodeReport {
 
 // updateClusterView stores the latest reports of all nodes, including the local one, for Cluster, Addresses and the
 // repairs. It also updates the state of the links between the nodes.
-func (n *Node) updateClusterView(input healthInput, local bus.NodeReport) {
+func (n *Node) updateClusterView(input healthInput, local protocol.NodeReport) {
 	all := append(slices.Clone(input.peers), peer{NodeReport: local, lastSeen: input.now, hasClockOffset: true})
 	slices.SortFunc(all, func(a, b peer) int { return cmp.Compare(a.Node, b.Node) })
 

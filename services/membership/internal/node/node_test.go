@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/services/membership/internal/node/repair"
 )
 
@@ -17,7 +17,7 @@ func TestClockSkewIsReportedAtOnce(t *testing.T) {
 	n := newTestNode(Config{Node: "n3", Now: func() time.Time { return now }})
 	var judged bool
 	receive := func(clock time.Time, seesUs time.Duration) (differ bool) {
-		data, err := json.Marshal(bus.NodeReport{
+		data, err := json.Marshal(protocol.NodeReport{
 			V: 1, Node: "n1", Able: true, Time: clock,
 			Ahead: map[string]int64{"n3": seesUs.Milliseconds()},
 		})

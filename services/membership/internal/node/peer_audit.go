@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // This file writes the outages of the nodes to the audit log.
@@ -56,7 +57,7 @@ func (n *Node) auditPeerChanges(input healthInput) {
 // It is called with every health report of this node (local), and works across calls. While the server is stopped, it
 // saves the reason. Once the node is serving again with a new server, it writes the entry. currentServerID is a
 // function because the call blocks while a connection is being made, so it is made only when the node is serving.
-func (n *Node) auditRestart(local bus.NodeReport, currentServerID func() string) {
+func (n *Node) auditRestart(local protocol.NodeReport, currentServerID func() string) {
 	// The supervisor forgets the reason once the server responds again, so keep a copy until it has been logged.
 	n.pendingStopReason = cmp.Or(n.supervisor.stopReason, n.pendingStopReason)
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/health/condition"
 )
 
@@ -12,17 +13,17 @@ func TestRestartForDamageWaitsForTheOthers(t *testing.T) {
 	now := time.Now()
 	asks := []bus.NodeFault{{Code: condition.RestartForDamage}}
 	for name, c := range map[string]struct {
-		other bus.NodeReport
+		other protocol.NodeReport
 		heard time.Duration
 		want  bool
 	}{
-		"it serves":                 {bus.NodeReport{Node: "n1", Able: true}, 0, true},
-		"it is silent":              {bus.NodeReport{Node: "n1", Able: true}, 10 * time.Second, false},
-		"it starts":                 {bus.NodeReport{Node: "n1", Able: true, Why: "no lease"}, 0, false},
-		"it has another fault":      {bus.NodeReport{Node: "n3", Faults: []bus.NodeFault{{What: "its clock"}}}, 0, false},
-		"it asks, and comes first":  {bus.NodeReport{Node: "n1", Faults: asks}, 0, false},
-		"it asks, and comes second": {bus.NodeReport{Node: "n3", Faults: asks}, 0, true},
-		"it restarts already":       {bus.NodeReport{Node: "n3", Faults: asks, Away: true}, 0, false},
+		"it serves":                 {protocol.NodeReport{Node: "n1", Able: true}, 0, true},
+		"it is silent":              {protocol.NodeReport{Node: "n1", Able: true}, 10 * time.Second, false},
+		"it starts":                 {protocol.NodeReport{Node: "n1", Able: true, Why: "no lease"}, 0, false},
+		"it has another fault":      {protocol.NodeReport{Node: "n3", Faults: []bus.NodeFault{{What: "its clock"}}}, 0, false},
+		"it asks, and comes first":  {protocol.NodeReport{Node: "n1", Faults: asks}, 0, false},
+		"it asks, and comes second": {protocol.NodeReport{Node: "n3", Faults: asks}, 0, true},
+		"it restarts already":       {protocol.NodeReport{Node: "n3", Faults: asks, Away: true}, 0, false},
 	} {
 		f := healthInput{
 			now: now, node: "n2",
@@ -41,19 +42,19 @@ func TestNodesRestartToRecoverInTurn(t *testing.T) {
 	now := time.Now()
 	requests := []bus.NodeFault{{Code: condition.RestartToRecover}}
 	for name, c := range map[string]struct {
-		other      bus.NodeReport
+		other      protocol.NodeReport
 		heard      time.Duration
 		overridden bool
 		want       bool
 	}{
-		"it cannot serve either":        {other: bus.NodeReport{Node: "n1", Why: "no lease"}, want: true},
-		"it is silent":                  {other: bus.NodeReport{Node: "n1"}, heard: 10 * time.Second},
-		"it is silent, and overridden":  {other: bus.NodeReport{Node: "n1"}, heard: 10 * time.Second, overridden: true, want: true},
-		"it requests, and comes first":  {other: bus.NodeReport{Node: "n1", Faults: requests}},
-		"it requests, and comes second": {other: bus.NodeReport{Node: "n3", Faults: requests}, want: true},
-		"it leaves for its clock":       {other: bus.NodeReport{Node: "n3", Faults: []bus.NodeFault{{What: "its clock"}}, Away: true}},
-		"it lacks a stream":             {other: bus.NodeReport{Node: "n3", Faults: []bus.NodeFault{{Code: condition.LacksStreams}}, Away: true}, want: true},
-		"it restarts already":           {other: bus.NodeReport{Node: "n3", Faults: requests, Away: true}},
+		"it cannot serve either":        {other: protocol.NodeReport{Node: "n1", Why: "no lease"}, want: true},
+		"it is silent":                  {other: protocol.NodeReport{Node: "n1"}, heard: 10 * time.Second},
+		"it is silent, and overridden":  {other: protocol.NodeReport{Node: "n1"}, heard: 10 * time.Second, overridden: true, want: true},
+		"it requests, and comes first":  {other: protocol.NodeReport{Node: "n1", Faults: requests}},
+		"it requests, and comes second": {other: protocol.NodeReport{Node: "n3", Faults: requests}, want: true},
+		"it leaves for its clock":       {other: protocol.NodeReport{Node: "n3", Faults: []bus.NodeFault{{What: "its clock"}}, Away: true}},
+		"it lacks a stream":             {other: protocol.NodeReport{Node: "n3", Faults: []bus.NodeFault{{Code: condition.LacksStreams}}, Away: true}, want: true},
+		"it restarts already":           {other: protocol.NodeReport{Node: "n3", Faults: requests, Away: true}},
 	} {
 		f := healthInput{now: now, node: "n2", peers: []peer{
 			{NodeReport: c.other, lastSeen: now.Add(-c.heard)}, {Node: "n4", lastSeen: now},

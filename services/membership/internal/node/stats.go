@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/health/condition"
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/sys"
@@ -191,7 +192,7 @@ func roomStreams(jsz *sys.Jsz, server string) map[bus.RoomID]traffic.RoomStream 
 	rooms := map[bus.RoomID]traffic.RoomStream{}
 	for _, a := range jsz.Accounts {
 		for _, s := range a.Streams {
-			if id, isRoom := strings.CutPrefix(s.Name, bus.RoomStream("")); isRoom {
+			if id, isRoom := strings.CutPrefix(s.Name, protocol.RoomStream("")); isRoom {
 				rooms[bus.RoomID(id)] = traffic.RoomStream{Created: s.Created, LastSeq: s.State.LastSeq, IsLeader: s.Cluster.Leader == server}
 			}
 		}

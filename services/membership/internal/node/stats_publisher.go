@@ -10,6 +10,7 @@ import (
 	"unibus.internal/internal/health/healthz"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 	"unibus.internal/services/membership/internal/node/reporting"
 )
 
@@ -51,7 +52,7 @@ func (n *Node) publishStats(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-bus.NextTick(began, reporting.StatsInterval):
+		case <-tick.NextTick(began, reporting.StatsInterval):
 		case <-n.repairs.StatsDue():
 			_ = stream.Pause(ctx, time.Until(began.Add(time.Second))) // replica.Compare needs reports at least a second apart
 		}

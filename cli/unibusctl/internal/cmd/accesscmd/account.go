@@ -14,6 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/consequence"
 	"unibus.internal/cli/unibusctl/internal/join"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/wording"
 )
 
@@ -159,7 +160,7 @@ func (f *permissionFlagSet) grantChange() (bus.GrantChange, error) {
 	if err == nil && f.full {
 		return bus.GrantExactly(*permissions), nil
 	}
-	return bus.ChangeRights(permissions, f.readOnly || f.subscribeOnly), err
+	return record.ChangeRights(permissions, f.readOnly || f.subscribeOnly), err
 }
 
 type accountGrantOptions struct {

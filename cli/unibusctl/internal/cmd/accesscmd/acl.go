@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
+	"unibus.internal/internal/control/natsperm"
 	"unibus.internal/internal/wording"
 )
 
@@ -92,7 +93,7 @@ func printAccess(a *cmdutil.App, info bus.AccessInfo, shares []bus.AppShareInfo)
 
 	permissions := map[bus.AppAccount]bus.SubjectPermissions{}
 	for _, g := range info.Grants {
-		permissions[g.Account] = g.CredentialPermissions()
+		permissions[g.Account] = natsperm.ForCredential(g.AccountAccess.AccountRights)
 	}
 	result := map[string]any{"access": info, "account_permissions": permissions}
 	if len(shares) > 0 {
@@ -129,7 +130,7 @@ func grantRules(grants []bus.GrantInfo) (rows []table.Row) {
 			}
 		}
 
-		permissions := g.CredentialPermissions()
+		permissions := natsperm.ForCredential(g.AccountAccess.AccountRights)
 		addRuleRows("publish", permissions.Publish)
 
 		// With allow_responses, the user may reply to a request on any subject. The row's text points out that this
@@ -142,7 +143,7 @@ func grantRules(grants []bus.GrantInfo) (rows []table.Row) {
 		// nats-server 2.15.3 delivers more than some patterns say. For example, allowing orders.* lets a client
 		// subscribe to orders.> and receive orders.a.b. Add a "receive" row for each such extra subject, naming the
 		// subscription that gets it and the affected version.
-		for _, leak := range permissions.Leaks() {
+		for _, leak := range natsperm.Leaks(permissions) {
 			reason := fmt.Sprintf("account %s: a subscription to %s, on nats-server 2.15.3", g.Account, leak.Subscription)
 			for _, subject := range leak.Subjects {
 				rows = append(rows, table.Row{"receive", subject, reason})
@@ -337,7 +338,7 @@ func runACLCanI(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
 		// Wrap the rule in a permission set, to reuse its subject matching. No deny list is needed, because a
 		// credential for rooms denies nothing but queue groups.
 		rulePatterns := bus.SubjectPatterns{Allow: []string{rule.Subject}}
-		if (bus.SubjectPermissions{Publish: rulePatterns, Subscribe: rulePatterns}).Decide(question).Allowed {
+		if natsperm.Decide((bus.SubjectPermissions{Publish: rulePatterns, Subscribe: rulePatterns}), question).Allowed {
 			answer.Allowed = true
 			answer.Reason = ruleReason(rule)
 			answer.Rule = &rule
@@ -504,8 +505,8 @@ func decideInAccount(info bus.AccessInfo, o aclCanIOptions, accountInfo bus.AppA
 	if rejection != "" {
 		return canIAnswer{Reason: rejection}
 	}
-	decision := g.CredentialPermissions().DecideIn(accountInfo, o.subjectUse())
-	reason := append([]string{fmt.Sprintf("account %s: %s", g.Account, describeGrant(g))}, decision.Remarks()...)
+	decision := natsperm.DecideIn(natsperm.ForCredential(g.AccountAccess.AccountRights), accountInfo, o.subjectUse())
+	reason := append([]string{fmt.Sprintf("account %s: %s", g.Account, describeGrant(g))}, natsperm.Remarks(decision)...)
 	return canIAnswer{SubjectDecision: decision, Reason: strings.Join(reason, "; ")}
 }
 

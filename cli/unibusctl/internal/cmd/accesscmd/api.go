@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/dialog"
@@ -77,16 +78,16 @@ func requestBody(a *cmdutil.App, data string) (body []byte, err error) {
 	case data == "":
 		return nil, nil
 	case data == "-":
-		body, err = bus.ReadAll(a.Stdin(), maxInput)
+		body, err = userfile.ReadAll(a.Stdin(), maxInput)
 	case isFile:
-		body, err = bus.ReadFile(name, maxInput)
+		body, err = userfile.ReadFile(name, maxInput)
 	default:
 		body = []byte(data)
 	}
 
-	body = bus.NormalizeText(body) // PowerShell pipes and saves UTF-16
+	body = userfile.NormalizeText(body) // PowerShell pipes and saves UTF-16
 	switch {
-	case len(body) > sig.MaxBody, errors.Is(err, bus.ErrFileTooLarge):
+	case len(body) > sig.MaxBody, errors.Is(err, userfile.ErrFileTooLarge):
 		return nil, bus.E(bus.Invalid, "the request body is larger than 64 KiB")
 	case err != nil:
 		return nil, fmt.Errorf("cannot read the request body: %w", err)

@@ -7,6 +7,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -88,7 +89,7 @@ func loadClientSettings(a *cmdutil.App) (c clientSettings, err error) {
 		if a.IsStdin(*file) {
 			return c, clierr.Usagef("a NATS client needs the paths of your key and CA files, so they can't be read from stdin (-)")
 		}
-		if file == &c.CA && c.CA == bus.SystemCA { // a keyword, not a path
+		if file == &c.CA && c.CA == protocol.SystemCA { // a keyword, not a path
 			continue
 		}
 		if *file, err = filepath.Abs(*file); err != nil {
@@ -96,8 +97,8 @@ func loadClientSettings(a *cmdutil.App) (c clientSettings, err error) {
 		}
 	}
 
-	c.InboxPrefix = bus.InboxPrefix(key)
-	c.JSPrefix = bus.JetStreamPrefix(key)
+	c.InboxPrefix = protocol.InboxPrefix(key)
+	c.JSPrefix = protocol.JetStreamPrefix(key)
 	c.NKey = key.NKey()
 	return c, nil
 }
@@ -108,7 +109,7 @@ func printClientVariables(a *cmdutil.App) error {
 		return err
 	}
 
-	if c.CA == bus.SystemCA {
+	if c.CA == protocol.SystemCA {
 		a.Infof("Note: UNIBUS_CA=system stands for the operating system's trusted CAs, but other NATS clients would take it for a " +
 			"file name. Leave out their CA option.")
 	}

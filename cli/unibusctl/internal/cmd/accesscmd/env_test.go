@@ -8,7 +8,7 @@ import (
 
 	"github.com/nats-io/nkeys"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdtest"
 )
 
@@ -21,7 +21,7 @@ func TestEnvMakesOnlyCAFilesAbsolute(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	for ca, want := range map[string]string{bus.SystemCA: bus.SystemCA, "ca.crt": filepath.Join(dir, "ca.crt")} {
+	for ca, want := range map[string]string{protocol.SystemCA: protocol.SystemCA, "ca.crt": filepath.Join(dir, "ca.crt")} {
 		a, _, stderr := cmdtest.NewApp()
 		a.Settings.CA = ca
 		a.Settings.Identity = "user.nk"
@@ -33,7 +33,7 @@ func TestEnvMakesOnlyCAFilesAbsolute(t *testing.T) {
 
 		// Other NATS clients don't know the keyword, so env --shell explains it.
 		err = printClientVariables(a)
-		if hasNote := strings.Contains(stderr.String(), "Leave out their CA option"); err != nil || hasNote != (ca == bus.SystemCA) {
+		if hasNote := strings.Contains(stderr.String(), "Leave out their CA option"); err != nil || hasNote != (ca == protocol.SystemCA) {
 			t.Errorf("--ca %s: env --shell printed %q on stderr, and returned %v", ca, stderr, err)
 		}
 	}

@@ -13,6 +13,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/consequence"
@@ -64,7 +66,7 @@ func (o *issuerOptions) applyTo(c *cli.Context, s bus.IssuerSettings) (_ bus.Iss
 	case c.IsSet("keys"):
 		s.CA = ""
 		s.Keys, err = readSettingFile("keys", o.keysFile)
-	case o.caFile == bus.SystemCA:
+	case o.caFile == protocol.SystemCA:
 		s.CA = ""
 	case c.IsSet("issuer-ca"):
 		s.CA, err = readSettingFile("issuer-ca", o.caFile)
@@ -79,7 +81,7 @@ func (o *issuerOptions) applyTo(c *cli.Context, s bus.IssuerSettings) (_ bus.Iss
 // readSettingFile reads the file that a flag names. It rejects an empty file, such as a failed command leaves behind,
 // because an empty setting would mean the default.
 func readSettingFile(flag, path string) (string, error) {
-	text, err := bus.ReadText(path)
+	text, err := userfile.ReadText(path)
 	if err != nil {
 		return "", bus.E(bus.Invalid, "--%s: %w", flag, err)
 	}

@@ -17,6 +17,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/dialog"
@@ -374,23 +376,23 @@ func natsExampleCommand(r join.Result) string {
 	// Prefer publishing, if some room allows that on any topic.
 	for _, room := range r.User.Rooms {
 		if room.Role.MayPublish() && room.Topics == nil {
-			return bus.Command("nats --context %s pub %s 'hi all'", r.Context, bus.RoomSubject(room.Room, r.User.SignPub, "hello"))
+			return bus.Command("nats --context %s pub %s 'hi all'", r.Context, protocol.RoomSubject(room.Room, r.User.SignPub, "hello"))
 		}
 	}
 
 	// Otherwise subscribe to the user's first room, or failing that to their own notices.
-	subject := bus.NoticeSubscribe(r.User.SignPub)
+	subject := protocol.NoticeSubscribe(r.User.SignPub)
 	if len(r.User.Rooms) > 0 {
 		switch room := r.User.Rooms[0]; {
 		case room.Topics == nil && room.Durable:
-			subject = bus.FeedSubscribe(room.Room)
+			subject = protocol.FeedSubscribe(room.Room)
 		case room.Topics == nil:
-			subject = bus.RoomSubscribe(room.Room)
+			subject = protocol.RoomSubscribe(room.Room)
 		case len(room.Topics.Subscribe) == 0: // may not subscribe to any topic
 		case room.Durable:
-			subject = bus.FeedTopicSubscribe(room.Room, room.Topics.Subscribe[0])
+			subject = protocol.FeedTopicSubscribe(room.Room, room.Topics.Subscribe[0])
 		default:
-			subject = bus.RoomTopicSubscribe(room.Room, room.Topics.Subscribe[0])
+			subject = protocol.RoomTopicSubscribe(room.Room, room.Topics.Subscribe[0])
 		}
 	}
 	return bus.Command("nats --context %s sub %s", r.Context, subject)
@@ -462,7 +464,7 @@ func runUserContext(ctx context.Context, a *cmdutil.App, o userContextOptions) e
 // default name that contains label, such as the username.
 func writeNATSContext(a *cmdutil.App, natsContext join.NATSContext, label, name string, makeDefault bool) error {
 	// Fail now if the key file can't be used.
-	if _, err := bus.ReadSecret(natsContext.NKey); err != nil {
+	if _, err := userfile.ReadSecret(natsContext.NKey); err != nil {
 		return err
 	}
 

@@ -8,6 +8,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/join"
@@ -31,7 +32,7 @@ func findInviteToken(a *cmdutil.App, argument, file string) (string, error) {
 	case argument != "" && file != "":
 		return "", clierr.Usagef("give the invite as an argument or with --invite-file, not both")
 	case file != "":
-		text, err := bus.ReadSecret(file)
+		text, err := userfile.ReadSecret(file)
 		if err != nil && bus.CodeOf(err) == bus.Internal { // Internal means a plain I/O error
 			err = bus.E(bus.Invalid, "the invite cannot be read from its file: %w", err)
 		}

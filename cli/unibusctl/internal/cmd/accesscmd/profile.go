@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
@@ -130,7 +131,7 @@ func runProfileSave(a *cmdutil.App, name string) error {
 		if a.IsStdin(*file) {
 			return clierr.Usagef("a profile stores file names, so its key and CA can't be read from stdin (-)")
 		}
-		if *file != "" && (file != &profile.CA || profile.CA != bus.SystemCA) {
+		if *file != "" && (file != &profile.CA || profile.CA != protocol.SystemCA) {
 			if *file, err = filepath.Abs(*file); err != nil {
 				return err
 			}

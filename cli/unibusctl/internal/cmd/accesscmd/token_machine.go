@@ -10,6 +10,8 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/internal/natsd/stream"
@@ -183,7 +185,7 @@ func (s *machineSetup) finishTokenMachineHint() bus.ShellLiteral {
 // printConnectionSettings prints what an application needs besides its token: the NATS URLs and the CA file.
 func printConnectionSettings(a *cmdutil.App) {
 	a.Infof("URL: %s", nodes.WithoutUserinfo(strings.Join(natsURLsToKeep(a), ",")))
-	if ca := a.Settings.CA; ca != "" && ca != bus.SystemCA && !bus.IsInlineCA(ca) {
+	if ca := a.Settings.CA; ca != "" && ca != protocol.SystemCA && !userfile.IsInlineCA(ca) {
 		a.Infof("CA:  %s", ca)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
@@ -133,7 +134,7 @@ func rotateAndPrint(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o to
 func rotateIntoFile(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o tokenRotateOptions) (bus.RotatedToken, error) {
 	isRepeated := localfile.Exists(o.out)
 	if isRepeated {
-		saved, _ := bus.ReadSecret(o.out) // an unreadable file is rejected like any other
+		saved, _ := userfile.ReadSecret(o.out) // an unreadable file is rejected like any other
 		if o.rotation.Secret = strings.TrimSpace(string(saved)); !bus.IsSuccessorToken(o.rotation.Secret, o.id) {
 			return bus.RotatedToken{}, bus.E(bus.Conflict, "file %s already exists, and won't be overwritten because it may hold another token", o.out).
 				WithHint("choose another path for --out, and move the new file into place afterwards")

@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdtest"
+	"unibus.internal/internal/account/connreport"
 )
 
 func fixtureDiagnosis() (bus.UserDetail, bus.UserDiagnosis) {
@@ -17,7 +18,7 @@ func fixtureDiagnosis() (bus.UserDetail, bus.UserDiagnosis) {
 			Kind: kind, Handle: "billing", Account: "shop", Token: "5f2c9a1b7d3e8c40", Reason: reason, Count: 12,
 			Last: *cmdtest.Time(-5 * time.Second), Node: "n2", Address: "192.0.2.7", Client: "job\x1b[2J\nStatus: forged",
 		}
-		e.Explanation = e.Explain()
+		e.Explanation = connreport.Explain(e)
 		return e
 	}
 	return u, bus.UserDiagnosis{

@@ -9,6 +9,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/join"
+	"unibus.internal/internal/control/record"
 )
 
 // The most used outputs, by the command line that shows them.
@@ -35,7 +36,7 @@ func TestTerminalScreens(t *testing.T) {
 		"join": func(a *cmdutil.App) error { return showJoinResult(a, join.Result{User: detail}) },
 		"whoami": func(a *cmdutil.App) error {
 			return printUser(a, detail,
-				&bus.Quota{
+				&record.Quota{
 					Rooms: bus.QuotaUsage{Used: 2, Limit: 500}, Changes: bus.QuotaUsage{Used: 9, Limit: 5000},
 					Reserved: bus.QuotaUsage{Limit: 512 << 20}, Stored: bus.QuotaUsage{Limit: 2 << 30},
 				})

@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/join"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/wording"
 )
 
@@ -30,13 +31,13 @@ func showUsers(a *cmdutil.App, users []bus.UserInfo) error {
 	return cmdutil.ShowFolded(a, folded, func(u bus.UserInfo) string { return effectiveStatus(a, u) }, "unibusctl user list --machines")
 }
 
-func printUserSummary(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) error {
+func printUserSummary(a *cmdutil.App, u bus.UserDetail, quota *record.Quota) error {
 	return a.PrintFields(userFields(a, u, quota))
 }
 
 // userFields returns the lines that a terminal shows about a user: their identity and status, their access, and their
 // quota unless that is nil. Fields with an empty value are left out.
-func userFields(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) (fields cmdutil.FieldList) {
+func userFields(a *cmdutil.App, u bus.UserDetail, quota *record.Quota) (fields cmdutil.FieldList) {
 	fields.Add("Handle", cmdutil.MarkMachine(u.Handle, u.Machine))
 	role := formatRole(u.UserInfo)
 	if u.RoleGroup != "" {

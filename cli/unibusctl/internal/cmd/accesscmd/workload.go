@@ -12,9 +12,11 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/wording"
 )
 
@@ -346,13 +348,13 @@ func readWorkloadToken(a *cmdutil.App, name string) (string, error) {
 	if err != nil {
 		return "", bus.E(bus.Invalid, "%w", err)
 	}
-	text, err := bus.DecodeText("the token file", data)
+	text, err := userfile.DecodeText("the token file", data)
 	if err != nil {
 		return "", err
 	}
 
 	token := strings.TrimSpace(string(text))
-	if !bus.IsWorkloadToken(token) || strings.ContainsAny(token, " \n") {
+	if !record.IsWorkloadToken(token) || strings.ContainsAny(token, " \n") {
 		return "", bus.E(bus.Invalid, "the file must hold only the token, which is a JWT: three dot-separated parts, beginning with 'ey'")
 	}
 	return token, nil

@@ -16,6 +16,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/cmd/keycmd"
@@ -122,7 +123,7 @@ func backupCreateCommand(a *cmdutil.App) *cli.Command {
 func ReadRecipients(keys []string, file string) ([]age.Recipient, error) {
 	text := strings.Join(keys, "\n") + "\n"
 	if file != "" {
-		data, err := bus.ReadText(file)
+		data, err := userfile.ReadText(file)
 		if err != nil {
 			return nil, fmt.Errorf("cannot read the recipients file (the age public keys to encrypt to): %w", err)
 		}
@@ -257,7 +258,7 @@ func printBackup(a *cmdutil.App, summary backup.Summary, verb string) error {
 
 // ReadIdentities reads the age private keys in file.
 func ReadIdentities(file string) ([]age.Identity, error) {
-	data, err := bus.ReadSecret(file)
+	data, err := userfile.ReadSecret(file)
 	if err != nil {
 		return nil, err
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/clustercmd"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
@@ -201,7 +202,7 @@ func (b *BackupSetup) StoreSecrets(secretsDir string) (string, error) {
 	names := slices.Sorted(maps.Keys(files))
 	for _, name := range names {
 		path := filepath.Join(dir, name)
-		stored, err := bus.ReadFile(path, bus.MaxFileSize)
+		stored, err := userfile.ReadFile(path, userfile.MaxFileSize)
 		switch {
 		case err != nil: // not stored yet
 			err = localfile.Create(path, files[name], 0o600)

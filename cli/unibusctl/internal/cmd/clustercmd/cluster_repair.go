@@ -13,6 +13,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
@@ -213,7 +214,7 @@ func clusterRepairCommand(a *cmdutil.App) *cli.Command {
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.stream, parseRepairStream)),
 		Action: func(c *cli.Context) error {
-			room, isRoomStream := strings.CutPrefix(o.stream, bus.RoomStream(""))
+			room, isRoomStream := strings.CutPrefix(o.stream, protocol.RoomStream(""))
 			if c.IsSet("revive-tokens") {
 				o.reviveTokens = &tokens
 			}
@@ -242,7 +243,7 @@ func clusterRepairCommand(a *cmdutil.App) *cli.Command {
 // and the streams of rooms.
 func parseRepairStream(word string) (string, error) {
 	// RoomStream("") is the prefix of all room streams' names.
-	room, isRoomStream := strings.CutPrefix(word, bus.RoomStream(""))
+	room, isRoomStream := strings.CutPrefix(word, protocol.RoomStream(""))
 	if !isRoomStream {
 		return rescue.StreamNameOf(word)
 	}
@@ -283,7 +284,7 @@ func repairRoomStream(
 	ctx context.Context, a *cmdutil.App, backend *cmdutil.DirectBackend, nc *nats.Conn, room bus.Room, o clusterRepairOptions,
 ) error {
 	id := room.ID
-	repair := backup.Repair{Stream: bus.RoomStream(id), State: rescue.StreamWritable}
+	repair := backup.Repair{Stream: protocol.RoomStream(id), State: rescue.StreamWritable}
 	_, err := history.InitialSequence(ctx, nc, id)
 	if errors.Is(err, history.ErrLost) {
 		repair.State = rescue.StreamMissing
@@ -394,7 +395,7 @@ func printRepair(a *cmdutil.App, repair backup.Repair) error {
 		// from the others. It also gets no test write, because subscribers would receive that.
 		writableAdvice := "takes writes; there is nothing to repair"
 		missingAdvice := "missing: --from FILE makes it from a copy; without one, --empty, and then: unibusctl --direct restore FILE --merge"
-		if strings.HasPrefix(repair.Stream, bus.RoomStream("")) {
+		if strings.HasPrefix(repair.Stream, protocol.RoomStream("")) {
 			missingAdvice = "missing: unibusctl --direct restore FILE --merge; without a backup, --empty"
 			writableAdvice = "exists; there is nothing to repair. Writes were not tested"
 		}

@@ -9,6 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -87,7 +88,7 @@ func runMonitoringConfig(ctx context.Context, a *cmdutil.App, o *monitoringOptio
 	if err != nil {
 		return err
 	}
-	ca, err := bus.ReadText(pki.Dir(o.PKI).CACert(pki.ClientCA))
+	ca, err := userfile.ReadText(pki.Dir(o.PKI).CACert(pki.ClientCA))
 	if err != nil {
 		return bus.E(bus.NotFound, "cannot read the client CA: %w", err).WithHint("specify the certificate directory with --pki DIR")
 	}

@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/wildcard"
+	"unibus.internal/internal/control/natsperm"
 )
 
 // FindGrant returns the grant for an application account, and reports whether grants contains one.
@@ -77,9 +78,9 @@ func isResponderUnableToReply(grant bus.AccountAccess, share bus.AppShare) bool 
 		return false
 	}
 
-	permissions := grant.CredentialPermissions()
+	permissions := natsperm.ForCredential(grant.AccountRights)
 	mayPublish := func(subject string) bool {
-		return permissions.Decide(bus.SubjectUse{Publish: true, Subject: subject}).Allowed
+		return natsperm.Decide(permissions, bus.SubjectUse{Publish: true, Subject: subject}).Allowed
 	}
 
 	// All is well if the grant has allow_responses, or allows a sample reply subject, "_R_.server.request".
@@ -96,7 +97,7 @@ func isResponderUnableToReply(grant bus.AccountAccess, share bus.AppShare) bool 
 
 	// Second, the user can receive the requests, and could answer one from their own account, as tested with a sample
 	// inbox.
-	canServeOwnAccount := permissions.Decide(bus.SubjectUse{Subject: share.Subject}).Allowed && mayPublish("_INBOX.client.request")
+	canServeOwnAccount := natsperm.Decide(permissions, bus.SubjectUse{Subject: share.Subject}).Allowed && mayPublish("_INBOX.client.request")
 	return namesServiceSubject || canServeOwnAccount
 }
 

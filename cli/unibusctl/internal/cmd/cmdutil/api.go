@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/dialog"
 )
@@ -46,7 +47,7 @@ func (a *App) APIClient(urls, ca string, identity sig.Signer) (*client.Client, e
 	if ca == "" {
 		return nil, MissingCAError()
 	}
-	if _, err := bus.LoadRootCAs(ca); err != nil {
+	if _, err := userfile.LoadRootCAs(ca); err != nil {
 		return nil, err
 	}
 	// Pass the CA's path rather than the loaded certificates, because the file can be replaced while a long command
@@ -91,7 +92,7 @@ func (a *App) recordClockOffset(ahead time.Duration) {
 // ReadSigner reads the identity that signs API requests from the nkey seed file at path. Its errors explain common
 // mistakes, such as passing a pipe or a credential file.
 func ReadSigner(path string) (*sig.Identity, error) {
-	data, err := bus.ReadSecret(path)
+	data, err := userfile.ReadSecret(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, bus.E(bus.Invalid, "there is no key in %s: the file must contain an nkey seed",
 			path).WithHint("unibusctl env shows which setting names this file")

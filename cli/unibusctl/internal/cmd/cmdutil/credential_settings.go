@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 )
 
@@ -98,7 +99,7 @@ func RequireProfileFiles(a *App, what string) error {
 	switch {
 	case a.UsesCredentialKey():
 		return &clierr.UsageError{Problem: what + " needs your key in a file, and a credential is never written to one", Next: "unibusctl help ci"}
-	case bus.IsInlineCA(a.Settings.CA):
+	case userfile.IsInlineCA(a.Settings.CA):
 		return &clierr.UsageError{Problem: what + " needs the CA in a file: set --ca FILE", Next: "unibusctl env"}
 	}
 	return nil

@@ -2,6 +2,9 @@ package cmdutil
 
 import (
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/bus/wire/userfile"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/wording"
 )
 
@@ -27,9 +30,9 @@ func HookURLAndCurl(a *App, created bus.HookCreated, header string) (url, curl s
 	}
 
 	switch ca := a.Settings.CA; {
-	case bus.IsInlineCA(ca): // the certificate itself is configured, so there is no file to name
+	case userfile.IsInlineCA(ca): // the certificate itself is configured, so there is no file to name
 		curlArgs = " --cacert CA-FILE" + curlArgs
-	case ca != "" && ca != bus.SystemCA:
+	case ca != "" && ca != protocol.SystemCA:
 		curlArgs = bus.Command(" --cacert %s", ca) + curlArgs
 	}
 
@@ -58,7 +61,7 @@ func PrintExposedHooks(a *App, c bus.Change) {
 		}
 		if hook.SeenOnlyOld {
 			_ = a.PrintWrapped("WARNING: the user knows an old secret of hook %s of room %s, which works until %s", hook.Name, hook.Room,
-				wording.FormatTime(bus.OldSecretEnd(hook)))
+				wording.FormatTime(record.OldSecretEnd(hook)))
 			continue
 		}
 		canStillPost = true

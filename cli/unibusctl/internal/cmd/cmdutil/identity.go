@@ -6,6 +6,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
 )
@@ -41,7 +42,7 @@ func MakeIdentity(a *App, path string, force bool) (bus.UserKey, error) {
 
 // ReadKey returns the public key of a seed file.
 func ReadKey(file string) (bus.UserKey, error) {
-	pair, err := bus.ReadSeed(file)
+	pair, err := userfile.ReadSeed(file)
 	if err != nil {
 		return bus.UserKey{}, err
 	}

@@ -1,11 +1,11 @@
 package cmdutil
 
-import "unibus.internal/bus"
+import "unibus.internal/bus/wire/userfile"
 
-// ReadFileOrStdin reads the file name, or stdin if name is "-". For more than limit bytes, the error is bus.ErrFileTooLarge.
+// ReadFileOrStdin reads the file name, or stdin if name is "-". For more than limit bytes, the error is userfile.ErrFileTooLarge.
 func (a *App) ReadFileOrStdin(name string, limit int64) ([]byte, error) {
 	if name == "-" {
-		return bus.ReadAll(a.Stdin(), limit)
+		return userfile.ReadAll(a.Stdin(), limit)
 	}
-	return bus.ReadFile(name, limit)
+	return userfile.ReadFile(name, limit)
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/join"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
@@ -16,8 +17,8 @@ import (
 // CA's fingerprint. The command includes --nats-url only if join could not derive it from the API URL.
 func FormatJoinCommand(a *App, token, pin string) string {
 	line := bus.Command("unibusctl join %s %s --ca-pin %s", a.Settings.APIURL, token, pin)
-	if a.Settings.CA == bus.SystemCA {
-		line = bus.Command("unibusctl join %s %s --ca %s", a.Settings.APIURL, token, bus.SystemCA)
+	if a.Settings.CA == protocol.SystemCA {
+		line = bus.Command("unibusctl join %s %s --ca %s", a.Settings.APIURL, token, protocol.SystemCA)
 	}
 
 	// Include the inviting admin's key, so that the new user can trust it. The invite reaches the user out of band, so
@@ -40,7 +41,7 @@ func CAPin(ctx context.Context, a *App) (string, error) {
 	if file == "" {
 		return "", MissingCAError()
 	}
-	if file == bus.SystemCA {
+	if file == protocol.SystemCA {
 		return "", nil
 	}
 

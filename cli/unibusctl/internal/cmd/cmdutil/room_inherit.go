@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/seal"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/join"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 )
@@ -61,7 +62,7 @@ func InheritRooms(ctx context.Context, a *App, m MemberClient) {
 	}
 
 	path := a.Settings.Identity + previousSeedsSuffix
-	data, err := bus.ReadSecret(path)
+	data, err := userfile.ReadSecret(path)
 	if err != nil {
 		if !errors.Is(err, fs.ErrNotExist) {
 			a.Warn(err)
@@ -219,12 +220,12 @@ func savePreviousSeed(a *App) (undo func(), err error) {
 		return noUndo, err
 	}
 
-	seed, err := bus.ReadSecret(a.Settings.Identity)
+	seed, err := userfile.ReadSecret(a.Settings.Identity)
 	if err != nil {
 		return noUndo, err
 	}
 	defer clear(seed)
-	previousSeeds, err := bus.ReadSecret(previousSeedsPath)
+	previousSeeds, err := userfile.ReadSecret(previousSeedsPath)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return noUndo, err
 	}

@@ -6,6 +6,7 @@ import (
 	"strconv"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/clustercmd"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
@@ -37,7 +38,7 @@ func parseRenderLevel(text string) (stream.Level, error) {
 // empty directory lacks all accounts, because nothing in it shows that the cluster is new.
 func (o renderOptions) followEarlierFiles(ctx context.Context, a *cmdutil.App, node nodeconf.Node, files target.Files) (nodeconf.Node, error) {
 	readEarlier := func(name string) []byte {
-		text, _ := bus.ReadFile(filepath.Join(o.outDir, name), bus.MaxFileSize) // missing in the first run
+		text, _ := userfile.ReadFile(filepath.Join(o.outDir, name), userfile.MaxFileSize) // missing in the first run
 		return text
 	}
 

@@ -11,6 +11,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/tokens"
 	"unibus.internal/cli/unibusctl/internal/dialog"
@@ -106,7 +107,7 @@ func printTokenExpiry(a *cmdutil.App, logins []tokens.Login, hasExpires bool) {
 func printProgramLogins(a *cmdutil.App, logins []tokens.Login) error {
 	url := cmp.Or(a.Settings.NATSURL, "tls://HOST:4250 of each node")
 	ca := a.Settings.CA
-	if ca == "" || ca == bus.SystemCA {
+	if ca == "" || ca == protocol.SystemCA {
 		ca = "that of the system"
 	}
 	if !a.JSON {

@@ -15,10 +15,12 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/hook"
 	"unibus.internal/internal/wording"
 )
@@ -116,7 +118,7 @@ func hookCreateCommand(a *cmdutil.App) *cli.Command {
 
 // readTemplate reads a webhook's message template from file, and checks that it is valid.
 func readTemplate(file string) (string, error) {
-	text, err := bus.ReadText(file)
+	text, err := userfile.ReadText(file)
 	if err == nil && !utf8.Valid(text) {
 		err = errors.New("the file is not in UTF-8: convert it and try again")
 	}
@@ -251,7 +253,7 @@ func hookListCommand(a *cmdutil.App) *cli.Command {
 					} else if h.Stopped { // a read token stops working when the user who saw its secret loses access
 						expires = "stopped, because who has seen the secret has lost the room: " + renewCommand
 					}
-					return table.Row{h.Room, h.Name, topic, expires, strings.Join(seenBy, ", "), wording.FormatTime(bus.OldSecretEnd(h))}
+					return table.Row{h.Room, h.Name, topic, expires, strings.Join(seenBy, ", "), wording.FormatTime(record.OldSecretEnd(h))}
 				})
 		},
 	}
@@ -314,7 +316,7 @@ func issueHookSecret(
 // no secret in any format, because the output may go to a log.
 func saveSecret(a *cmdutil.App, created bus.HookCreated, files []string) error {
 	h := created.Hook
-	contents := []string{created.Secret, cmdutil.BearerHeaderPrefix + created.Secret, bus.HookSigningKey(created.Secret)}
+	contents := []string{created.Secret, cmdutil.BearerHeaderPrefix + created.Secret, record.HookSigningKey(created.Secret)}
 	for i, file := range files {
 		if err := localfile.ReplaceSecret(file, []byte(contents[i]+"\n")); err != nil {
 			return bus.E(bus.Invalid, "the hook was created, but its secret is lost: %w", err).WithHint("unibusctl hook renew %s %s", h.Room, h.Name)
@@ -350,7 +352,7 @@ func printSecret(a *cmdutil.App, created bus.HookCreated) (err error) {
 		out := map[string]any{"hook": h, "change": created.Change, "secret": created.Secret, "url": url, "curl": curl}
 		if h.Signed {
 			out["signed_url"] = signedURL(url, created)
-			out["signing_secret"] = bus.HookSigningKey(created.Secret)
+			out["signing_secret"] = record.HookSigningKey(created.Secret)
 		}
 		return a.Print(out, nil)
 	case h.Reads:
@@ -362,7 +364,7 @@ func printSecret(a *cmdutil.App, created bus.HookCreated) (err error) {
 		a.Infof("hook %s of room %s, %s. Enter this URL and secret in the webhook settings of GitHub, Gitea or Forgejo. They "+
 			"are shown only once:", h.Name,
 			h.Room, describeHookExpiry(h.ExpiresAt))
-		err = errors.Join(a.Printf("%s", signedURL(url, created)), a.Printf("%s", bus.HookSigningKey(created.Secret)))
+		err = errors.Join(a.Printf("%s", signedURL(url, created)), a.Printf("%s", record.HookSigningKey(created.Secret)))
 		a.RevealSecretf("For senders that don't sign their requests: %s", curl)
 	default:
 		a.Infof("hook %s of room %s, %s. Its secret is shown only once:", h.Name, h.Room, describeHookExpiry(h.ExpiresAt))

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/dialog"
@@ -72,7 +73,7 @@ func readPagerFile(a *cmdutil.App, path string) (pagerFile, error) {
 
 func readEnvFile(a *cmdutil.App, path string) ([]byte, error) {
 	data, err := a.ReadFileOrStdin(path, maxEnvFileBytes)
-	if errors.Is(err, bus.ErrFileTooLarge) {
+	if errors.Is(err, userfile.ErrFileTooLarge) {
 		return nil, clierr.Usagef("--env-file is larger than %s", wording.FormatSize(maxEnvFileBytes))
 	}
 	if err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
@@ -85,7 +86,7 @@ func printQueue(a *cmdutil.App, q client.QueueInfo) error {
 	fields.Add("Lost jobs", q.LostJobs)
 	fields.Add("Delivery limit", deliveryLimit)
 	fields.Add("Ack wait", wording.FormatDuration(time.Duration(q.AckWaitSeconds*float64(time.Second))))
-	fields.Add("Consumer", fmt.Sprintf("%s%s of stream %s", bus.SharedConsumerPrefix, q.Name, bus.RoomStream(q.Room)))
+	fields.Add("Consumer", fmt.Sprintf("%s%s of stream %s", protocol.SharedConsumerPrefix, q.Name, protocol.RoomStream(q.Room)))
 	return a.PrintFields(fields)
 }
 

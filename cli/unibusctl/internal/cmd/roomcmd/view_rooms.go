@@ -13,6 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/wording"
 )
 
@@ -105,7 +106,7 @@ func showMembers(a *cmdutil.App, id bus.RoomID, members []bus.MemberInfo, presen
 		}
 		if m.KeyGiven != nil { // somebody else has replaced the member's key
 			keyNote = "replaced by " + m.KeyGiven.RotatedByName()
-			if m.KeyGiven.By == bus.InviteActor {
+			if m.KeyGiven.By == record.InviteActor {
 				keyNote = "rebuilt" // the host has rejoined with a reusable invite
 			}
 		}
@@ -131,7 +132,7 @@ func showMembers(a *cmdutil.App, id bus.RoomID, members []bus.MemberInfo, presen
 func explainReplacedKeys(a *cmdutil.App, members []bus.MemberInfo) {
 	var rebuilt []bus.MemberInfo
 	for _, m := range members {
-		if m.KeyGiven.By == bus.InviteActor {
+		if m.KeyGiven.By == record.InviteActor {
 			rebuilt = append(rebuilt, m)
 			continue
 		}
@@ -191,7 +192,7 @@ func showHooks(a *cmdutil.App, hooks []bus.HookInfo) error {
 			advice = append(advice, fmt.Sprintf("Hook %s is stopped, because a former member knows its secret: %s", h.Name, renewCommand))
 		}
 
-		if end := bus.OldSecretEnd(h); end != nil {
+		if end := record.OldSecretEnd(h); end != nil {
 			advice = append(advice, fmt.Sprintf("Hook %s has been renewed. Its old secret works until %s.", h.Name, wording.FormatTime(end)))
 		}
 

@@ -11,6 +11,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/backupcmd"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
@@ -137,7 +138,7 @@ func askNewPassphrase(a *cmdutil.App) (string, error) {
 
 // readPassphraseFile returns the first line of a secret file.
 func readPassphraseFile(path string) (string, error) {
-	text, err := bus.ReadSecret(path)
+	text, err := userfile.ReadSecret(path)
 	line, _, _ := strings.Cut(string(text), "\n")
 	return line, err
 }

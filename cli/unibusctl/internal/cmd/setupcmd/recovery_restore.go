@@ -9,6 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/backupcmd"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
@@ -194,13 +195,13 @@ func (r *clusterRestore) chooseInventory() (err error) {
 	r.inventoryText = backedUp[inventory.FileName]
 	r.settingsText = backedUp[recovery.SettingsName]
 	if localfile.Exists(r.files.Inventory) {
-		if r.inventoryText, err = bus.ReadText(r.files.Inventory); err != nil {
+		if r.inventoryText, err = userfile.ReadText(r.files.Inventory); err != nil {
 			return err
 		}
 		r.settingsText = nil // a local inventory doesn't get the backup's nats.conf
 	}
 	if localfile.Exists(r.settingsPath()) {
-		if r.settingsText, err = bus.ReadText(r.settingsPath()); err != nil {
+		if r.settingsText, err = userfile.ReadText(r.settingsPath()); err != nil {
 			return err
 		}
 	}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/cmd/clustercmd"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
@@ -121,7 +121,7 @@ func (t *takeover) readFromNodes(ctx context.Context) error {
 	inventoryText := t.file.Inventory
 	var err error
 	if t.hasInventory {
-		if inventoryText, err = bus.ReadText(t.files.Inventory); err != nil {
+		if inventoryText, err = userfile.ReadText(t.files.Inventory); err != nil {
 			return err
 		}
 	}

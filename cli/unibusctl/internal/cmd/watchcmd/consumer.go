@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/dialog"
@@ -112,7 +113,7 @@ func consumerDeleteCommand(a *cmdutil.App) *cli.Command {
 // runConsumerDelete asks for confirmation, and then deletes a consumer of a room. user is the consumer's owner, and is
 // looked up if it is empty.
 func runConsumerDelete(ctx context.Context, a *cmdutil.App, api *client.Client, room bus.RoomID, name, user string) (err error) {
-	if user == "" && !strings.HasPrefix(name, bus.SharedConsumerPrefix) { // a shared consumer has no owner
+	if user == "" && !strings.HasPrefix(name, protocol.SharedConsumerPrefix) { // a shared consumer has no owner
 		if user, err = findConsumerUser(ctx, a, api, room, name); err != nil {
 			return err
 		}

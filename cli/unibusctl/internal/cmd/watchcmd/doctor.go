@@ -11,6 +11,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/diag"
@@ -110,7 +111,7 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 
 	// Use the system account key if it is next to the operator key.
 	if defaultSysSeed := filepath.Join(filepath.Dir(o.Reach.OpsSeed), "sys.nk"); o.Reach.SysSeed == "" {
-		if _, err := bus.ReadSeed(defaultSysSeed); err == nil {
+		if _, err := userfile.ReadSeed(defaultSysSeed); err == nil {
 			o.Reach.SysSeed = defaultSysSeed
 		}
 	}

@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/account/applimit"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/rescue"
 	"unibus.internal/internal/natsd/jsapi"
 	"unibus.internal/internal/natsd/snapshot"
@@ -170,8 +171,8 @@ func TestRepairAsksAboutTokens(t *testing.T) {
 		t.Fatal(err)
 	}
 	now := time.Now()
-	user := bus.User{V: bus.UserVersion, Key: key, Handle: "bot", Role: bus.Member, Status: bus.Active, CreatedAt: now}
-	value, err := json.Marshal(user.WithLoginTokens([]bus.LoginToken{{ID: "00000000000000a1", CreatedBy: key.NKey()}}))
+	user := record.User{V: record.UserVersion, Key: key, Handle: "bot", Role: bus.Member, Status: bus.Active, CreatedAt: now}
+	value, err := json.Marshal(user.WithLoginTokens([]record.LoginToken{{ID: "00000000000000a1", CreatedBy: key.NKey()}}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -186,7 +187,7 @@ func TestRepairAsksAboutTokens(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var written bus.User
+		var written record.User
 		err = chosen(func(r stream.Record) error { return json.Unmarshal(r.Value, &written) })
 		if err != nil || written.LoginTokens()[0].Ended != want {
 			t.Errorf("revive %v: %+v: %v", revive, written.LoginTokens(), err)

@@ -19,6 +19,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/localfile"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/rescue"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -62,7 +63,7 @@ func vectorSources() []partSource {
 		{Key: "store.ops." + alice + ".chat", Revision: 43, At: at.Add(time.Second), Value: []byte{}},
 	}
 	id := strings.Repeat("0f", 16)
-	blob, _ := json.Marshal(bus.StoredBlob{
+	blob, _ := json.Marshal(record.StoredBlob{
 		ID:   id,
 		Name: "a.txt", Size: 5, SHA256: "2cf24dba5fb0a30e26e83b2ac5b9e29e1b161e5c1fa7425e73043362938b9824", CreatedAt: at, CreatedBy: alice,
 	})

@@ -13,9 +13,11 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/rescue"
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
@@ -40,11 +42,11 @@ type RoomContents struct {
 	Files         int        `json:"files"`
 	Bytes         int64      `json:"file_bytes"`
 
-	blobs       []bus.StoredBlob
+	blobs       []record.StoredBlob
 	streamBytes int64 // what the messages count towards a stream's max_bytes
 }
 
-func (r *RoomContents) setFiles(files []bus.StoredBlob) {
+func (r *RoomContents) setFiles(files []record.StoredBlob) {
 	r.blobs = files
 	r.Files = len(files)
 	r.Bytes = 0
@@ -250,7 +252,7 @@ func contentSources(
 		if want.Messages && room.Durable {
 			messageParts = append(messageParts, partSource{
 				name:   messagesPartPrefix + string(room.ID),
-				stream: bus.RoomStream(room.ID), created: room.CreatedAt,
+				stream: protocol.RoomStream(room.ID), created: room.CreatedAt,
 				forEachRecord: func(emit func(stream.Record) error) (stream.Extent, error) {
 					kept, differences, err := rooms.saveMessages(ctx, view, room, emit)
 					if err != nil {
@@ -358,8 +360,8 @@ type RoomReport struct {
 	Verified bool       `json:"verified" doc:"True if the data was read back correctly, or was already present."`
 
 	room   bus.Room
-	extent stream.Extent    // range of the messages in the backup
-	files  []bus.StoredBlob // in the order of the backup
+	extent stream.Extent       // range of the messages in the backup
+	files  []record.StoredBlob // in the order of the backup
 
 	mayHaveStream bool
 	hasRoomRecord bool // the cluster has the record of the room
@@ -649,7 +651,7 @@ func (r *contentRestorer) planFiles(ctx context.Context, c *RoomContents, room b
 	}
 
 	// Find out which files the room has now, and which were deleted after the backup.
-	stored := []bus.StoredBlob{}
+	stored := []record.StoredBlob{}
 	hasNewerList := false
 	deleted := map[string]bool{}
 	if skipReason == "" {
@@ -666,7 +668,7 @@ func (r *contentRestorer) planFiles(ctx context.Context, c *RoomContents, room b
 	}
 
 	for _, file := range c.blobs {
-		i := slices.IndexFunc(stored, func(other bus.StoredBlob) bool { return other.Name == file.Name })
+		i := slices.IndexFunc(stored, func(other record.StoredBlob) bool { return other.Name == file.Name })
 		var report *RoomReport
 		switch {
 		case skipReason != "":

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/internal/control/change"
@@ -209,7 +210,7 @@ func (r *contentRestorer) writeMessages(ctx context.Context, report *RoomReport,
 func (r *contentRestorer) subtractDropped(ctx context.Context, report *RoomReport, written []uint64) error {
 	var firstSeq uint64
 	err := retryDuringElection(ctx, func(ctx context.Context) error {
-		s, err := stream.Find(ctx, stream.JetStream(r.rooms.nc), bus.RoomStream(report.Room))
+		s, err := stream.Find(ctx, stream.JetStream(r.rooms.nc), protocol.RoomStream(report.Room))
 		if err != nil {
 			return err
 		}

@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/rescue"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -21,7 +22,7 @@ type Reading struct {
 	At       time.Time
 	Want     Contents
 	Skip     []bus.AppAccount
-	User     bus.User
+	User     record.User
 	Parts    []string // the names of the rooms' parts
 	Accounts []*AccountContents
 

@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/rescue"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -19,10 +20,10 @@ func TestTokensKnownToDepartedUsers(t *testing.T) {
 	leaver, ann, bot := accesstest.User(accesstest.Key(t), "leaver"), accesstest.User(accesstest.Key(t), "ann"), accesstest.User(accesstest.Key(t), "bot")
 	leaver.Status, leaver.RevokedAt = bus.Revoked, &now
 	bot.Machine = true
-	bot = bot.WithLoginTokens([]bus.LoginToken{{ID: leaversToken, CreatedBy: leaver.Key.NKey()}, {ID: annsToken, CreatedBy: ann.Key.NKey()}})
+	bot = bot.WithLoginTokens([]record.LoginToken{{ID: leaversToken, CreatedBy: leaver.Key.NKey()}, {ID: annsToken, CreatedBy: ann.Key.NKey()}})
 
 	var records []stream.Record
-	for i, u := range []bus.User{leaver, ann, bot} {
+	for i, u := range []record.User{leaver, ann, bot} {
 		records = append(records, stream.Record{Key: u.Key.Hex(), Revision: uint64(i + 1), Value: accesstest.Encode(t, u)})
 	}
 	describe := func(tokens []rescue.RestoredToken) (text string) {

@@ -21,6 +21,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 )
 
 // Random sequences of complete, partial, incomplete and failed backups, some by rc.8, are written into one directory and
@@ -83,7 +84,7 @@ type model struct {
 	dir     string
 	keep    int
 	now     time.Time
-	user    bus.User
+	user    record.User
 	key     *age.X25519Identity
 	signers []backup.Signer
 	trust   recovery.Trust
@@ -122,7 +123,7 @@ func newModel(t *testing.T, seed uint64) *model {
 	}
 	m.log = []string{fmt.Sprintf("UNIBUS_MODEL_SEED=%d, --keep %d", seed, m.keep)}
 	m.user.CreatedAt = m.now
-	m.user.Grants = &[]bus.AccountGrant{{Account: "shop", AccountRights: bus.ReadOnlyRights().For("ann"), GrantedAt: m.now, GrantedBy: "direct"}}
+	m.user.Grants = &[]record.AccountGrant{{Account: "shop", AccountRights: bus.ReadOnlyRights().For("ann"), GrantedAt: m.now, GrantedBy: "direct"}}
 
 	for range 2 { // the operator's key and the nodes'
 		signer, err := nkeys.CreateUser(nkeys.AlgEd25519)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/rescue"
 )
 
@@ -14,16 +15,16 @@ func TestAdminsAfterARestore(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	earlier, later := now.Add(-time.Hour), now.Add(time.Hour)
 	for name, tc := range map[string]struct {
-		change  func(*bus.User)
+		change  func(*record.User)
 		revoked []string
 		want    []bus.Handle
 	}{
 		"active":                 {want: []bus.Handle{"ann"}},
-		"expires later":          {change: func(u *bus.User) { u.ExpiresAt = &later }, want: []bus.Handle{"ann"}},
-		"expired":                {change: func(u *bus.User) { u.ExpiresAt = &earlier }},
-		"member":                 {change: func(u *bus.User) { u.Role = bus.Member }},
-		"suspended":              {change: func(u *bus.User) { u.Status = bus.Suspended }},
-		"revoked":                {change: func(u *bus.User) { u.Status, u.RevokedAt = bus.Revoked, &earlier }},
+		"expires later":          {change: func(u *record.User) { u.ExpiresAt = &later }, want: []bus.Handle{"ann"}},
+		"expired":                {change: func(u *record.User) { u.ExpiresAt = &earlier }},
+		"member":                 {change: func(u *record.User) { u.Role = bus.Member }},
+		"suspended":              {change: func(u *record.User) { u.Status = bus.Suspended }},
+		"revoked":                {change: func(u *record.User) { u.Status, u.RevokedAt = bus.Revoked, &earlier }},
 		"revoked by the restore": {revoked: []string{"ann"}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -50,7 +51,7 @@ func TestLoginTokensOfABackup(t *testing.T) {
 	c := newOneUserCluster(t)
 	c.setRole(bus.Admin)
 	by := c.user.Key.NKey()
-	c.user = c.user.WithLoginTokens([]bus.LoginToken{
+	c.user = c.user.WithLoginTokens([]record.LoginToken{
 		{ID: "00000000000000a1", CreatedBy: by, Ended: bus.TokenRevoked},
 		{ID: "00000000000000a2", CreatedBy: by, ExpiresAt: &now},
 		{ID: "00000000000000a3", CreatedBy: by, Name: "laptop"},

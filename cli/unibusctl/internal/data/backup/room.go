@@ -16,6 +16,7 @@ import (
 	"unicode/utf8"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/control/rescue"
@@ -293,7 +294,7 @@ func (e *roomExtractor) convertMessage(r stream.Record) (extractedMessage, error
 	}
 
 	for name, values := range r.Header {
-		if bus.IsKeptHeader(name) && len(values) > 0 {
+		if protocol.IsKeptHeader(name) && len(values) > 0 {
 			m.Headers = append(m.Headers, bus.MessageHeader{Name: name, Value: values[0]})
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // scopeDomain separates the data that disguise signs from all other signed data in unibus.
@@ -59,7 +60,7 @@ func (r *Restorable) findScope() Scope {
 		return strings.HasPrefix(p.Part, messagesPartPrefix) || IsAccountPart(p.Part)
 	})
 	hasAccounts := slices.ContainsFunc(r.snap.Users().Users(), func(u access.UserRevision) bool {
-		return slices.ContainsFunc(u.AccountGrants(), func(g bus.AccountGrant) bool { return g.IsValidAt(r.CreatedAt) })
+		return slices.ContainsFunc(u.AccountGrants(), func(g record.AccountGrant) bool { return g.IsValidAt(r.CreatedAt) })
 	})
 	return Scope{Messages: hasMessages || (len(r.durableRooms()) == 0 && !hasAccounts), Files: true}
 }

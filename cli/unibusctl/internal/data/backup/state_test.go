@@ -18,6 +18,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access/accesstest"
 	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/rescue"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -26,7 +27,7 @@ import (
 // several nodes interleave. test/backup has the real cluster.
 type oneUserCluster struct {
 	t             *testing.T
-	user          bus.User
+	user          record.User
 	userRevision  uint64 // revision of the user
 	cursor        rescue.StateCursor
 	now           time.Time

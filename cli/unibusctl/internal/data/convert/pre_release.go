@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/room/history"
 	"unibus.internal/internal/wording"
@@ -161,7 +162,7 @@ func convertRoomStream(ctx context.Context, nc *nats.Conn, room bus.Room) (uint6
 	isOldFormat := false
 
 	// Only streams in the old format deny deletions.
-	switch s, err := js.Stream(ctx, bus.RoomStream(room.ID)); {
+	switch s, err := js.Stream(ctx, protocol.RoomStream(room.ID)); {
 	case err == nil:
 		isOldFormat = s.CachedInfo().Config.DenyDelete
 	case !errors.Is(err, jetstream.ErrStreamNotFound):
@@ -179,7 +180,7 @@ func convertRoomStream(ctx context.Context, nc *nats.Conn, room bus.Room) (uint6
 	}
 
 	// Recreate the room's stream from the temporary one. An interrupted run may resume here.
-	if _, err := js.Stream(ctx, bus.RoomStream(temp)); errors.Is(err, jetstream.ErrStreamNotFound) {
+	if _, err := js.Stream(ctx, protocol.RoomStream(temp)); errors.Is(err, jetstream.ErrStreamNotFound) {
 		return 0, nil // converted before, or an archived room without messages
 	}
 	if err := history.Drop(ctx, nc, room.ID); err != nil {

@@ -16,6 +16,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 )
 
 // testKey returns the key that belongs to a letter.
@@ -96,18 +97,18 @@ func (c *testCluster) withRecord(t *testing.T, key string, record any) *testClus
 
 func (c *testCluster) withUser(t *testing.T, letter byte, handle bus.Handle, role bus.Role, status bus.Status) *testCluster {
 	return c.withRecord(t, testKey(letter).Hex(),
-		bus.User{V: bus.UserVersion, Key: testKey(letter), Handle: handle, Role: role, Status: status})
+		record.User{V: record.UserVersion, Key: testKey(letter), Handle: handle, Role: role, Status: status})
 }
 
 // withRotatedKey adds a user who has rotated their own key.
 func (c *testCluster) withRotatedKey(t *testing.T, before, after byte, handle bus.Handle) *testCluster {
 	was, is := testKey(before), testKey(after)
-	c.withRecord(t, was.Hex(), bus.User{
-		V: bus.UserVersion, Key: was, Handle: handle, Role: bus.Member,
+	c.withRecord(t, was.Hex(), record.User{
+		V: record.UserVersion, Key: was, Handle: handle, Role: bus.Member,
 		Status: bus.Revoked, RotatedTo: &is,
 	})
-	return c.withRecord(t, is.Hex(), bus.User{
-		V: bus.UserVersion, Key: is, Handle: handle, Role: bus.Member,
+	return c.withRecord(t, is.Hex(), record.User{
+		V: record.UserVersion, Key: is, Handle: handle, Role: bus.Member,
 		Status: bus.Active, Rotates: &was, CreatedBy: was.NKey(),
 	})
 }
@@ -118,7 +119,7 @@ func (c *testCluster) withRoom(t *testing.T, id bus.RoomID, status bus.RoomStatu
 
 func (c *testCluster) withMember(t *testing.T, id bus.RoomID, letter byte, role bus.RoomRole, status bus.MembershipStatus) *testCluster {
 	return c.withRecord(t, access.MemberKey(id, testKey(letter)),
-		bus.Membership{V: bus.MembershipVersion, Room: id, User: testKey(letter), Role: role, Status: status})
+		record.Membership{V: record.MembershipVersion, Room: id, User: testKey(letter), Role: role, Status: status})
 }
 
 // wantLines compares a whole plan. In want, K<a> stands for the key of the letter
@@ -482,8 +483,8 @@ func FuzzImport(f *testing.F) {
 			seen[what] = true
 			switch {
 			case i.user != nil:
-				u := bus.User{
-					V: bus.UserVersion, Key: i.user.Key, Handle: i.user.Handle, Role: i.user.Role,
+				u := record.User{
+					V: record.UserVersion, Key: i.user.Key, Handle: i.user.Handle, Role: i.user.Role,
 					Status: i.user.Status, ExpiresAt: i.user.ExpiresAt,
 				}
 				_, _, known := here.User(u.Key)

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/wording"
 )
 
@@ -212,7 +213,7 @@ func (p *planner) planUser(u userDocument) Item {
 // planExistingUser plans the import of a user whose key this cluster already has on record. An import never grants such
 // a user access. It only revokes the user if the source system has done so. In messages, "here" is this cluster and
 // "there" is the source system.
-func (p *planner) planExistingUser(u userDocument, current bus.User) Item {
+func (p *planner) planExistingUser(u userDocument, current record.User) Item {
 	newKey := p.state.Replacement(u.Key) // the valid key to which the user has rotated, if any
 	allowsNewKey := func(o userDocument) bool { return o.Key == newKey && o.Status != bus.Revoked }
 
@@ -356,8 +357,8 @@ func (p *planner) planMembership(m memberDocument) Item {
 	case hasRecord && current.Status == bus.Present:
 		return newItem(Conflict, "%s there, %s here: unibusctl room add %s %s --role %s", m.role, current.Role, m.room,
 			p.nameOf(m.user), m.role)
-	case p.roomCounts[m.user] >= bus.MaxRoomsPerUser:
-		return newItem(Conflict, "the user would be in more than %d rooms", bus.MaxRoomsPerUser)
+	case p.roomCounts[m.user] >= record.MaxRoomsPerUser:
+		return newItem(Conflict, "the user would be in more than %d rooms", record.MaxRoomsPerUser)
 	}
 
 	p.roomCounts[m.user]++

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
@@ -54,7 +55,7 @@ func SeenOf(items Items) Seen {
 // ReadSeen reads the "seen file" beside an inventory, which lists the digest of each configuration item as of the
 // directory's last sync with the nodes. It returns nil if there is no such file.
 func ReadSeen(inventoryPath string) (Seen, error) {
-	text, err := bus.ReadText(SeenPath(inventoryPath))
+	text, err := userfile.ReadText(SeenPath(inventoryPath))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
@@ -104,7 +105,7 @@ func ReadFiles(inventoryPath string) (f Files, err error) {
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return f, bus.E(bus.Invalid, "cannot read %s: %w", path, err)
 		}
-		*dest = string(bus.NormalizeText(data))
+		*dest = string(userfile.NormalizeText(data))
 	}
 	return f, nil
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 const (
@@ -28,7 +28,7 @@ func KnownLosses(
 	ctx context.Context, nc *nats.Conn, nodeNames []string, timeout time.Duration,
 ) (losses map[string]string, uninspected []string) {
 	losses, uninspected = map[string]string{}, slices.Clone(nodeNames)
-	sub, err := nc.SubscribeSync(bus.NodeSubjects)
+	sub, err := nc.SubscribeSync(protocol.NodeSubjects)
 	if err != nil {
 		return losses, uninspected
 	}
@@ -43,7 +43,7 @@ func KnownLosses(
 		}
 
 		var report struct {
-			bus.NodeReport
+			protocol.NodeReport
 			Unrepaired    map[string]string `json:"unrepaired"`
 			IsUninspected bool              `json:"uninspected"` // rc.7 nodes don't send it
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/internal/control/rescue"
 	"unibus.internal/internal/natsd/replica"
@@ -23,7 +24,7 @@ import (
 func markMessagesLostEverywhere(ctx context.Context, opsConn, roomsConn *nats.Conn, comparisons []replica.Comparison) error {
 	// There is nothing to do unless a room's stream has a gap. RoomStream("") is the prefix of those streams' names.
 	if !slices.ContainsFunc(comparisons, func(c replica.Comparison) bool {
-		return len(c.Gaps) > 0 && strings.HasPrefix(c.Stream, bus.RoomStream(""))
+		return len(c.Gaps) > 0 && strings.HasPrefix(c.Stream, protocol.RoomStream(""))
 	}) {
 		return nil
 	}
@@ -37,7 +38,7 @@ func markMessagesLostEverywhere(ctx context.Context, opsConn, roomsConn *nats.Co
 	for _, room := range rooms {
 		// Skip the room if its deletions and restores explain all the gaps. A first sequence of 0 leaves retention out of that
 		// check.
-		i := slices.IndexFunc(comparisons, func(c replica.Comparison) bool { return c.Stream == bus.RoomStream(room.ID) })
+		i := slices.IndexFunc(comparisons, func(c replica.Comparison) bool { return c.Stream == protocol.RoomStream(room.ID) })
 		if i < 0 || describeLoss(room, comparisons[i], 0) == "" {
 			continue
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/internal/control/rescue"
@@ -92,7 +93,7 @@ func Replicas(ctx context.Context, endpoints nodes.Reach, busSeed string) ([]rep
 	}
 	for _, room := range rooms {
 		if room.Durable {
-			jobs = append(jobs, job{roomsConn, bus.RoomStream(room.ID)})
+			jobs = append(jobs, job{roomsConn, protocol.RoomStream(room.ID)})
 		}
 	}
 	jobs = append(jobs, job{roomsConn, files.Stream})
@@ -184,7 +185,7 @@ func comparisonsToRetry(comparisons []replica.Comparison) (indexes []int) {
 // that has since been purged. That can happen because a comparison may take hours. Otherwise it returns err, or the
 // error from listing the rooms.
 func ignoreIfPurged(err error, name string, listUnpurgedRooms func() ([]bus.Room, error)) error {
-	if !strings.HasPrefix(name, bus.RoomStream("")) {
+	if !strings.HasPrefix(name, protocol.RoomStream("")) {
 		return err
 	}
 
@@ -192,7 +193,7 @@ func ignoreIfPurged(err error, name string, listUnpurgedRooms func() ([]bus.Room
 	if listErr != nil {
 		return listErr
 	}
-	if !slices.ContainsFunc(rooms, func(r bus.Room) bool { return bus.RoomStream(r.ID) == name }) {
+	if !slices.ContainsFunc(rooms, func(r bus.Room) bool { return protocol.RoomStream(r.ID) == name }) {
 		return nil
 	}
 	return err
@@ -200,7 +201,7 @@ func ignoreIfPurged(err error, name string, listUnpurgedRooms func() ([]bus.Room
 
 // lostStreamHint returns the command to run after a stream was lost.
 func lostStreamHint(name string) string {
-	if strings.HasPrefix(name, bus.RoomStream("")) {
+	if strings.HasPrefix(name, protocol.RoomStream("")) {
 		return bus.Command("unibusctl --direct restore FILE --merge; without a backup: unibusctl --direct cluster repair %s --empty", name)
 	}
 	return bus.Command("unibusctl --direct cluster repair %s --dry-run", name)

@@ -17,6 +17,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/deploy/systemd"
@@ -181,7 +182,7 @@ func (s Sources) installedPath(target string) string {
 const maxProgramSize = 1 << 30
 
 func readFile(name, target string, mode fs.FileMode) (remote.File, error) {
-	data, err := bus.ReadFile(name, maxProgramSize)
+	data, err := userfile.ReadFile(name, maxProgramSize)
 	if err != nil {
 		return remote.File{}, fmt.Errorf("cannot read a file to deploy: %w", err)
 	}

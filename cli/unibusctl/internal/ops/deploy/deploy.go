@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
@@ -101,7 +102,7 @@ func (o Options) ReadFiles() (inv *inventory.Inventory, texts applied.Files, err
 		return nil, texts, err
 	}
 	texts, err = applied.ReadFiles(inv.Path)
-	texts.Inventory = string(bus.NormalizeText(file.Bytes()))
+	texts.Inventory = string(userfile.NormalizeText(file.Bytes()))
 	return inv, texts, err
 }
 

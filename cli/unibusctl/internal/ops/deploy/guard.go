@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
@@ -37,7 +38,7 @@ func (d *deployment) readOperatorFiles(sources Sources, programs []remote.File) 
 	}
 
 	for _, name := range d.inventory.Backup.Secrets {
-		secret, err := bus.ReadFile(filepath.Join(sources.Secrets, nodeconf.OffsiteDir, name), bus.MaxFileSize)
+		secret, err := userfile.ReadFile(filepath.Join(sources.Secrets, nodeconf.OffsiteDir, name), userfile.MaxFileSize)
 		if err != nil {
 			return fmt.Errorf("cannot read a file listed in BACKUP_SECRETS: %w", err)
 		}
@@ -69,7 +70,7 @@ func itemForBinaryOrUnit(file string) applied.Item {
 func withCAs(items applied.Items, dir pki.Dir) (applied.Items, error) {
 	updated := maps.Clone(items)
 	for _, ca := range pki.CAs() {
-		bundle, err := bus.ReadText(dir.CACert(ca))
+		bundle, err := userfile.ReadText(dir.CACert(ca))
 		if err != nil {
 			return nil, fmt.Errorf("cannot read a certificate: %w", err)
 		}

@@ -15,6 +15,8 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/selftest"
@@ -48,7 +50,7 @@ type probeSet struct {
 // deriveProbe derives the key of one of doctor's test users from the seed in seedFile. Each purpose gives a different
 // key, which is the same in every run.
 func deriveProbe(seedFile, purpose string) (p probeUser, err error) {
-	seedText, err := bus.ReadSecret(seedFile)
+	seedText, err := userfile.ReadSecret(seedFile)
 	if err != nil {
 		return p, err
 	}
@@ -319,7 +321,7 @@ func (c *checker) runProbes(ctx context.Context, probes *probeSet) {
 }
 
 func (c *checker) connectAs(url string, u probeUser) (*nats.Conn, error) {
-	nc, err := nats.Connect(url, c.natsOptions(nats.Nkey(u.key.NKey(), u.keyPair.Sign), nats.CustomInboxPrefix(bus.InboxPrefix(u.key)))...)
+	nc, err := nats.Connect(url, c.natsOptions(nats.Nkey(u.key.NKey(), u.keyPair.Sign), nats.CustomInboxPrefix(protocol.InboxPrefix(u.key)))...)
 	if err != nil {
 		return nil, fmt.Errorf("doctor's test user cannot log in: %w", err)
 	}
@@ -429,10 +431,10 @@ func (c *checker) tryPermissions(ctx context.Context, nc *nats.Conn, allowed, fo
 func forbiddenOperations(p *probeSet, self, other bus.UserKey) []permissionProbe {
 	return []permissionProbe{
 		subscribeProbe(">"), subscribeProbe("room.>"), subscribeProbe("store.>"), subscribeProbe("feed.>"), subscribeProbe("_INBOX.>"),
-		subscribeProbe(bus.InboxSubscribe(other)), subscribeProbe(bus.NoticeSubscribe(other)),
-		subscribeProbe("$SYS.>"), subscribeProbe("$JS.>"), subscribeProbe("$KV.>"), subscribeProbe(bus.RoomSubscribe("doctor-other")),
-		publishProbe(bus.RoomSubject("doctor-other", self, "probe")), publishProbe(bus.RoomSubject(p.room, other, "forged")),
-		publishProbe(bus.InboxPrefix(other) + ".probe"), publishProbe(bus.NoticeSubject(other, "probe")),
+		subscribeProbe(protocol.InboxSubscribe(other)), subscribeProbe(protocol.NoticeSubscribe(other)),
+		subscribeProbe("$SYS.>"), subscribeProbe("$JS.>"), subscribeProbe("$KV.>"), subscribeProbe(protocol.RoomSubscribe("doctor-other")),
+		publishProbe(protocol.RoomSubject("doctor-other", self, "probe")), publishProbe(protocol.RoomSubject(p.room, other, "forged")),
+		publishProbe(protocol.InboxPrefix(other) + ".probe"), publishProbe(protocol.NoticeSubject(other, "probe")),
 		publishProbe("store." + string(p.room) + ".probe"),
 		publishProbe("$JS.API.INFO"), publishProbe("$KV.UNIBUS_users.probe"), publishProbe("$SYS.REQ.USER.INFO"), publishProbe("doctor.probe"),
 		// These subjects belong to unibus's JetStream gateway and to requests. The publishes avoid subjects that the
@@ -449,9 +451,9 @@ func (c *checker) checkNonMember(ctx context.Context, n *targetNode, probes *pro
 	if err == nil {
 		defer nc.Close()
 		key := probes.nonMember.key
-		allowed := []permissionProbe{subscribeProbe(bus.InboxPrefix(key) + ".probe"), subscribeProbe(bus.NoticeSubscribe(key))}
+		allowed := []permissionProbe{subscribeProbe(protocol.InboxPrefix(key) + ".probe"), subscribeProbe(protocol.NoticeSubscribe(key))}
 		forbidden := append(forbiddenOperations(probes, key, probes.member.key),
-			subscribeProbe(bus.RoomSubscribe(probes.room)), publishProbe(bus.RoomSubject(probes.room, key, "probe")))
+			subscribeProbe(protocol.RoomSubscribe(probes.room)), publishProbe(protocol.RoomSubject(probes.room, key, "probe")))
 		err = c.tryPermissions(ctx, nc, allowed, forbidden)
 	}
 	c.addOKOrError(n.name, "allow.roomless", "journalctl -u unibus-authcallout, on the node", "inbox and notices, nothing more", err)
@@ -487,15 +489,15 @@ func (c *checker) tryEcho(ctx context.Context, nc *nats.Conn, probes *probeSet) 
 	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
 	defer cancel()
 
-	sub, err := nc.SubscribeSync(bus.RoomSubscribe(probes.room))
+	sub, err := nc.SubscribeSync(protocol.RoomSubscribe(probes.room))
 	if err != nil {
 		return err
 	}
 	defer func() { _ = sub.Unsubscribe() }()
 
 	// Use the random part of a new inbox name to recognize the message.
-	token := "echo-" + nc.NewInbox()[len(bus.InboxPrefix(probes.member.key))+1:]
-	echo := publishProbe(bus.RoomSubject(probes.room, probes.member.key, token))
+	token := "echo-" + nc.NewInbox()[len(protocol.InboxPrefix(probes.member.key))+1:]
+	echo := publishProbe(protocol.RoomSubject(probes.room, probes.member.key, token))
 	if err := c.tryPermissions(ctx, nc, []permissionProbe{echo}, nil); err != nil {
 		return err
 	}
@@ -525,7 +527,7 @@ func (c *checker) checkCrossNodeDelivery(ctx context.Context, probes *probeSet, 
 	// Subscribe to the room on each node.
 	subsByNode := map[string]*nats.Subscription{}
 	for name, nc := range memberConns {
-		sub, err := nc.SubscribeSync(bus.RoomSubscribe(probes.room))
+		sub, err := nc.SubscribeSync(protocol.RoomSubscribe(probes.room))
 		if err != nil {
 			c.addError(diag.Unknown, name, "room.across", "unibusctl cluster status", err)
 			continue
@@ -537,7 +539,7 @@ func (c *checker) checkCrossNodeDelivery(ctx context.Context, probes *probeSet, 
 	sendersByToken := map[string]*nats.Conn{}
 	for _, nc := range memberConns {
 		// A new inbox is "PREFIX.RANDOM". Cut off the prefix and the dot, and use the rest as the token.
-		sendersByToken[nc.NewInbox()[len(bus.InboxPrefix(probes.member.key))+1:]] = nc
+		sendersByToken[nc.NewInbox()[len(protocol.InboxPrefix(probes.member.key))+1:]] = nc
 	}
 
 	// Publish on each node, with its token at the end of the subject. Repeat that until the end, because a new
@@ -549,7 +551,7 @@ func (c *checker) checkCrossNodeDelivery(ctx context.Context, probes *probeSet, 
 			tick := time.NewTicker(100 * time.Millisecond)
 			defer tick.Stop()
 			for {
-				_ = nc.Publish(bus.RoomSubject(probes.room, probes.member.key, token), []byte("doctor"))
+				_ = nc.Publish(protocol.RoomSubject(probes.room, probes.member.key, token), []byte("doctor"))
 				select {
 				case <-stop:
 					return

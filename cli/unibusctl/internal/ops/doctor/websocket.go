@@ -9,7 +9,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/internal/natsd/sys"
 )
@@ -29,7 +30,7 @@ func (c *checker) checkWebSocket(ctx context.Context, n *targetNode, probes *pro
 	})
 
 	// The operator's key is valid on the NATS port, but must be rejected over WebSocket.
-	if ops, err := bus.ReadSeed(c.Reach.OpsSeed); err == nil {
+	if ops, err := userfile.ReadSeed(c.Reach.OpsSeed); err == nil {
 		defer ops.Wipe()
 		key, _ := ops.PublicKey()
 		opsErr = c.tryRefusedLogin(url, "the ops key", nats.Nkey(key, ops.Sign))
@@ -60,7 +61,7 @@ func (c *checker) offersWebSocket(ctx context.Context, n *targetNode) bool {
 	defer cancel()
 
 	tlsConfig, _ := sys.TLSConfig(c.Reach.CA) // fetchHealth has already read this file
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, n.apiURL+bus.WebSocketPath, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, n.apiURL+protocol.WebSocketPath, nil)
 	if err != nil {
 		return false
 	}

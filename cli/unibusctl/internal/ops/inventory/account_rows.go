@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -54,7 +55,7 @@ func (r AccountRows) Bytes() []byte {
 // memory totals that earlier releases wrote. A share may refer to an account that isn't in the file.
 func ReadAccountRows(path string) (AccountRows, error) {
 	rows := AccountRows{Shares: []bus.AppShare{}}
-	data, err := bus.ReadText(path)
+	data, err := userfile.ReadText(path)
 	if err != nil {
 		return rows, bus.E(bus.Invalid, "%w", err)
 	}

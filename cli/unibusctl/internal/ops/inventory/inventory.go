@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/internal/wording"
 )
 
@@ -191,7 +192,7 @@ func unreadableInventoryError(err error) error {
 // Parse parses and validates the text of an inventory file. It doesn't read path, which it stores in the result and
 // uses in error messages.
 func Parse(path string, data []byte) (*Inventory, error) {
-	decoded, err := bus.DecodeText(path, data)
+	decoded, err := userfile.DecodeText(path, data)
 	if err != nil {
 		return nil, err
 	}

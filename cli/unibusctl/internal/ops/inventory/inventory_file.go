@@ -12,6 +12,7 @@ import (
 	"golang.org/x/text/transform"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/internal/wording"
 )
@@ -32,7 +33,7 @@ func Open(path string) (*File, error) {
 	if err != nil {
 		return nil, unreadableInventoryError(err)
 	}
-	text, err := bus.DecodeText(path, data)
+	text, err := userfile.DecodeText(path, data)
 	if err != nil {
 		return nil, err
 	}
@@ -40,7 +41,7 @@ func Open(path string) (*File, error) {
 }
 
 func splitLines(data []byte) []string {
-	return strings.Split(strings.TrimSuffix(string(bus.NormalizeText(data)), "\n"), "\n")
+	return strings.Split(strings.TrimSuffix(string(userfile.NormalizeText(data)), "\n"), "\n")
 }
 
 // Parse returns the inventory with all edits so far.
@@ -84,7 +85,7 @@ func (f *File) write() error {
 	if err != nil {
 		return unreadableInventoryError(err)
 	}
-	current, err := bus.ReadFile(target, bus.MaxFileSize)
+	current, err := userfile.ReadFile(target, userfile.MaxFileSize)
 	if err != nil {
 		return unreadableInventoryError(err)
 	}

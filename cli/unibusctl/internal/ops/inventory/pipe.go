@@ -5,7 +5,7 @@ import (
 	"os"
 	"sync"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 )
 
 // lastPipe caches an inventory that was read from a pipe, such as <(sops -d nodes.env). A command reads its inventory
@@ -21,13 +21,13 @@ var lastPipe struct {
 func ReadBytes(path string) ([]byte, error) {
 	info, err := os.Stat(path)
 	if err != nil || info.Mode().IsRegular() {
-		return bus.ReadFile(path, bus.MaxFileSize)
+		return userfile.ReadFile(path, userfile.MaxFileSize)
 	}
 
 	lastPipe.Lock()
 	defer lastPipe.Unlock()
 	if !os.SameFile(info, lastPipe.info) {
-		data, err := bus.ReadFile(path, bus.MaxFileSize)
+		data, err := userfile.ReadFile(path, userfile.MaxFileSize)
 		if err != nil {
 			return nil, err
 		}

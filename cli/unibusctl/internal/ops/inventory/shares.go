@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/dialog"
+	"unibus.internal/internal/account/shareset"
 )
 
 var shareKeyPattern = regexp.MustCompile(`^SHARE_([1-9][0-9]{0,8})$`)
@@ -19,7 +20,7 @@ func (p *inventoryParser) finishShares() error {
 		row := p.shareRows[number]
 		s, err := bus.ParseShare(row.value)
 		if err == nil {
-			err = cmp.Or(s.ValidateAmong(p.inv.Shares, p.inv.AccountNames()), CheckLeafShares(p.inv.LeafAccounts(), []bus.AppShare{s}))
+			err = cmp.Or(shareset.ValidateAmong(s, p.inv.Shares, p.inv.AccountNames()), CheckLeafShares(p.inv.LeafAccounts(), []bus.AppShare{s}))
 		}
 		if err != nil {
 			return p.errorf(row.line, "%s: %w", row.key, err)
@@ -37,10 +38,10 @@ func SharesNotIn(others, shares []bus.AppShare) []bus.AppShare {
 }
 
 // WarnOfIndirectShares prints a warning for each pair of shares that would let one account's messages reach a third
-// account (see [bus.IndirectShare]), if the pair involves a newly added share. It reports whether it printed any.
+// account (see [shareset.IndirectShare]), if the pair involves a newly added share. It reports whether it printed any.
 func WarnOfIndirectShares(c dialog.Reporter, present, added []bus.AppShare) (hasWarned bool) {
 	added = SharesNotIn(present, added) // ignore shares that exist already
-	for _, pair := range bus.IndirectShares(slices.Concat(present, added)) {
+	for _, pair := range shareset.IndirectShares(slices.Concat(present, added)) {
 		if slices.ContainsFunc(added, pair.Includes) {
 			c.WarnAlways("%s", pair)
 			hasWarned = true

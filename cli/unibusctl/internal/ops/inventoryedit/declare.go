@@ -11,11 +11,13 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/internal/account/applimit"
+	"unibus.internal/internal/account/shareset"
 )
 
 // Cluster is a cluster whose inventory a command can change.
@@ -94,7 +96,7 @@ func Edit(c dialog.Reporter, cluster Cluster, path string, edit func(*Draft) err
 // declaredItems returns the accounts, shares and settings in an inventory, in a form that can be compared. inv is the
 // parsed file.
 func declaredItems(file *inventory.File, inv *inventory.Inventory) applied.Items {
-	return applied.Files{Inventory: string(bus.NormalizeText(file.Bytes()))}.Items(inv)
+	return applied.Files{Inventory: string(userfile.NormalizeText(file.Bytes()))}.Items(inv)
 }
 
 // AskFor records that the command has explicitly requested an item, whether or not the inventory already has it.
@@ -180,7 +182,7 @@ func (d *Draft) AddShare(s bus.AppShare) (isNew bool, err error) {
 			return false, err
 		}
 	}
-	if err := s.ValidateAmong(d.Shares, d.Names()); err != nil {
+	if err := shareset.ValidateAmong(s, d.Shares, d.Names()); err != nil {
 		return false, err
 	}
 
@@ -248,7 +250,7 @@ func (d *Draft) Import(rows inventory.AccountRows) error {
 		}
 	}
 
-	if err := bus.ValidateShares(d.Shares, d.Names()); err != nil {
+	if err := shareset.ValidateShares(d.Shares, d.Names()); err != nil {
 		return err
 	}
 	for _, a := range rows.Accounts {

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 )
 
 // These limits keep the parsing time linear in the configuration's size. A file is parsed again for each file that
@@ -19,8 +19,8 @@ var errTooLarge = fmt.Errorf("a configuration may have at most %d MiB, counting 
 
 // ReadLimited reads a file, unless it is too large to be a part of a configuration.
 func ReadLimited(path string) ([]byte, error) {
-	data, err := bus.ReadFile(path, maxConfSize)
-	if errors.Is(err, bus.ErrFileTooLarge) {
+	data, err := userfile.ReadFile(path, maxConfSize)
+	if errors.Is(err, userfile.ErrFileTooLarge) {
 		return nil, fmt.Errorf("%s: %w", path, errTooLarge)
 	}
 	return data, err

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -48,7 +49,7 @@ func (l *linter) checkManualEdits() {
 		return
 	}
 	for _, name := range nodeconf.TemplateNames() {
-		data, err := bus.ReadFile(l.path(name), bus.MaxFileSize)
+		data, err := userfile.ReadFile(l.path(name), userfile.MaxFileSize)
 		if edited, _ := nodeconf.Edited(data); err == nil && edited {
 			l.addFinding(diag.Warning, confPos{file: l.path(name)}, "was edited after it was rendered, and the next render takes that back",
 				"move it to "+nodeconf.LocalConf+" or nodes.env, and render again")
@@ -58,14 +59,14 @@ func (l *linter) checkManualEdits() {
 
 // checkEnvFile reports leftover placeholders and nkey seeds in a file of KEY=VALUE lines.
 func (l *linter) checkEnvFile(path string) {
-	data, err := bus.ReadFile(path, bus.MaxFileSize)
+	data, err := userfile.ReadFile(path, userfile.MaxFileSize)
 	if err != nil {
 		l.addFinding(diag.Unknown, confPos{file: path}, err.Error(), "run as a user who may read it, such as root")
 		return
 	}
 
 	lineNumber := 0
-	for line := range strings.Lines(string(bus.NormalizeText(data))) {
+	for line := range strings.Lines(string(userfile.NormalizeText(data))) {
 		lineNumber++
 		key, value, ok := strings.Cut(strings.TrimSpace(line), "=")
 		if !ok || strings.HasPrefix(key, "#") {
@@ -89,8 +90,8 @@ func (l *linter) checkEnvFile(path string) {
 func (l *linter) keyNamesByPublicKey() map[string]string {
 	names := map[string]string{}
 	for _, k := range nodeconf.Keys() {
-		if data, err := bus.ReadFile(l.seedPath(k), bus.MaxFileSize); err == nil {
-			if public, err := k.Public(bus.NormalizeText(data)); err == nil {
+		if data, err := userfile.ReadFile(l.seedPath(k), userfile.MaxFileSize); err == nil {
+			if public, err := k.Public(userfile.NormalizeText(data)); err == nil {
 				names[public] = k.Name
 			}
 		}
@@ -133,7 +134,7 @@ func (l *linter) checkKeys() {
 // if the file is missing, unreadable or invalid. effectIfMissing describes the consequence of a missing file, or is ""
 // if the file is optional.
 func (l *linter) checkSeedFile(k nodeconf.Key, at confPos, effectIfMissing string) (public string, ok bool) {
-	data, err := bus.ReadFile(at.file, bus.MaxFileSize)
+	data, err := userfile.ReadFile(at.file, userfile.MaxFileSize)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		if effectIfMissing != "" {
@@ -149,7 +150,7 @@ func (l *linter) checkSeedFile(k nodeconf.Key, at confPos, effectIfMissing strin
 		l.addCritical(at, fmt.Sprintf("is a secret that others can read (mode %04o)", mode),
 			bus.Command("chmod 600 %s, and make a new one if others were on this machine", at.file))
 	}
-	if public, err = k.Public(bus.NormalizeText(data)); err != nil {
+	if public, err = k.Public(userfile.NormalizeText(data)); err != nil {
 		l.addCritical(at, err.Error(), "restore it from what config init made; "+hintRenderAgain)
 		return "", false
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/internal/natsd/sys"
 )
@@ -55,7 +56,7 @@ func (l *linter) checkLeafNodes() {
 
 // isRenderedIn reports whether v is defined in the generated file with the given name, and nobody has edited that file.
 func (l *linter) isRenderedIn(name string, v *confValue) bool {
-	text, _ := bus.ReadFile(l.path(name), bus.MaxFileSize) // an unreadable file counts as not generated
+	text, _ := userfile.ReadFile(l.path(name), userfile.MaxFileSize) // an unreadable file counts as not generated
 	edited, rendered := nodeconf.Edited(text)
 	return rendered && !edited && sameFile(v.pos.file, l.path(name))
 }

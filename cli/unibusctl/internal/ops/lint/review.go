@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 )
@@ -113,7 +114,7 @@ func tolerated(f diag.Finding) diag.Finding {
 // hasLineOf reports whether otherFile contains the line that a finding is about.
 func hasLineOf(f diag.Finding, otherFile string) bool {
 	readLines := func(file string) []string {
-		text, _ := bus.ReadText(file) // an unreadable file has no matching line
+		text, _ := userfile.ReadText(file) // an unreadable file has no matching line
 		return strings.Split(string(text), "\n")
 	}
 	lines := readLines(f.File)

@@ -14,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/internal/natsd/sys"
@@ -217,7 +217,7 @@ func (l *linter) copyConfig(configuredEtc, destDir string) error {
 			return fmt.Errorf("the configuration includes the file %s, which is outside of its directory %s", file, l.dir)
 		}
 
-		data, err := bus.ReadFile(file, bus.MaxFileSize)
+		data, err := userfile.ReadFile(file, userfile.MaxFileSize)
 		if err != nil {
 			return err
 		}

@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/internal/account/shareset"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -33,7 +34,7 @@ func (l *linter) validateAndListShares() []bus.AppShare {
 		return nil
 	}
 
-	if err := bus.ValidateShares(shares, slices.Collect(maps.Keys(l.appAccounts()))); err != nil {
+	if err := shareset.ValidateShares(shares, slices.Collect(maps.Keys(l.appAccounts()))); err != nil {
 		l.addCritical(at, err.Error(), hintRenderAgain)
 		return nil
 	}

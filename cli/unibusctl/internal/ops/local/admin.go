@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/internal/natsd/stream"
@@ -75,7 +76,7 @@ func (c *Cluster) loadOrCreateAdminKey() (bus.UserKey, error) {
 		}
 	}
 
-	pair, err := bus.ReadSeed(c.adminSeedFile())
+	pair, err := userfile.ReadSeed(c.adminSeedFile())
 	if err != nil {
 		return bus.UserKey{}, err
 	}

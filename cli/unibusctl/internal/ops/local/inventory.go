@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/internal/natsd/stream"
@@ -91,14 +92,14 @@ func IsInventory(path string) bool {
 	if !hasRun || filepath.Base(path) != inventory.FileName {
 		return false
 	}
-	text, _ := bus.ReadText(path) // the next reader of the file reports any error
+	text, _ := userfile.ReadText(path) // the next reader of the file reports any error
 	return bytes.HasPrefix(text, []byte(inventoryMark))
 }
 
 // LoadInventory reads the inventory into d.Inventory, which is set to nil if there is none. It returns an error if the
 // file doesn't describe a three-node local cluster.
 func (d *Directory) LoadInventory() error {
-	text, err := bus.ReadText(d.Path(inventory.FileName))
+	text, err := userfile.ReadText(d.Path(inventory.FileName))
 	if errors.Is(err, fs.ErrNotExist) {
 		d.Inventory = nil
 		return nil
@@ -210,7 +211,7 @@ func (d *Directory) writeNodeRows(rows []string) error {
 			return nil
 		}
 		var err error
-		if text, err = bus.ReadText(d.Inventory.Path); err != nil {
+		if text, err = userfile.ReadText(d.Inventory.Path); err != nil {
 			return err
 		}
 	}

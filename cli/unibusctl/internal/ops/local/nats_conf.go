@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
@@ -37,7 +38,7 @@ func isConfChange(c applied.Change) bool { return c.Item.Kind() == applied.NATSC
 // lastGoodNATSConfsIfEdited returns, by node name, the last nats.conf with which a node was healthy, for each node where
 // that differs from the operator's current nats.conf.
 func (c *Cluster) lastGoodNATSConfsIfEdited() map[string]*string {
-	wanted, _ := bus.ReadText(c.Path(nodeconf.CommonFile)) // the file is optional, and configure reports other errors
+	wanted, _ := userfile.ReadText(c.Path(nodeconf.CommonFile)) // the file is optional, and configure reports other errors
 	outdated := map[string]*string{}
 	for _, n := range c.LocalNodes() {
 		if working, err := os.ReadFile(c.Path(n.Name, workingConfFile)); err == nil && !applied.AreSameSettings(string(working), string(wanted)) {

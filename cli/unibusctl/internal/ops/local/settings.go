@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/internal/setting"
@@ -42,7 +43,7 @@ var (
 // readEnvFile parses a file of KEY=VALUE lines. It skips comments, ignores an "export" prefix, and removes quotes
 // around values. Its errors don't quote lines, which may hold secrets.
 func readEnvFile(path string) (all []assignment, err error) {
-	text, err := bus.ReadText(path)
+	text, err := userfile.ReadText(path)
 	if err != nil {
 		return nil, err
 	}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
@@ -147,7 +148,7 @@ func (c *Cluster) unlock() { _ = c.lockFile.Close() } // nothing was written
 func (c *Cluster) askUnlocked(ctx context.Context, ask func() error) error {
 	snapshot := func() string {
 		state, _ := os.ReadFile(c.Path(stateFile)) // a missing file shows up as a change too
-		inventoryText, _ := bus.ReadFile(c.Path(inventory.FileName), bus.MaxFileSize)
+		inventoryText, _ := userfile.ReadFile(c.Path(inventory.FileName), userfile.MaxFileSize)
 		return fmt.Sprint(string(state), string(inventoryText), len(c.runningServers()))
 	}
 

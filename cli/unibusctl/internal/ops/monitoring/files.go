@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
@@ -86,7 +87,7 @@ func (d Dir) create() error {
 
 	const pattern = SecretFile + "*"
 	path := d.Path(".gitignore")
-	gitignore, err := bus.ReadFile(path, bus.MaxFileSize)
+	gitignore, err := userfile.ReadFile(path, userfile.MaxFileSize)
 	if err != nil && localfile.Exists(path) {
 		return err
 	}
@@ -102,7 +103,7 @@ func (d Dir) create() error {
 
 // HasJobs reports whether ConfigFile scrapes the cluster. A file that existed before unibus was set up may not.
 func (d Dir) HasJobs() bool {
-	config, _ := bus.ReadText(d.Path(ConfigFile))
+	config, _ := userfile.ReadText(d.Path(ConfigFile))
 	return bytes.Contains(config, []byte(targetsFile)) || bytes.Contains(config, []byte(JobsFile))
 }
 
@@ -164,7 +165,7 @@ func ParseManualURL(s string) (ManualURL, error) {
 
 // ManualURL returns the base URL of the manual that the existing alert rules in d link to, or "".
 func (d Dir) ManualURL() ManualURL {
-	rules, _ := bus.ReadText(d.Path(RulesFile))
+	rules, _ := userfile.ReadText(d.Path(RulesFile))
 	link := linkedPattern.FindSubmatch(rules)
 	if link == nil {
 		return ""

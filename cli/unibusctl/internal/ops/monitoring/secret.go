@@ -11,7 +11,7 @@ import (
 	"slices"
 	"strings"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -116,7 +116,7 @@ func (d Dir) chooseSecret(hashes []string, mode SecretChange, rand io.Reader) (S
 // readSecretIfListed returns the secret in the named file. It returns "" if the file is missing or the secret matches none
 // of the hashes.
 func (d Dir) readSecretIfListed(name string, hashes []string) (string, error) {
-	data, err := bus.ReadText(d.Path(name))
+	data, err := userfile.ReadText(d.Path(name))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return "", fmt.Errorf("cannot read the metrics secret: %w", err)
 	}

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/offsite"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
@@ -93,10 +94,10 @@ func ReadOffsiteSecrets(paths []string) (map[string][]byte, error) {
 			return nil, bus.E(bus.Invalid, "%w", err)
 		}
 
-		data, err := bus.ReadFile(path, maxOffsiteBytes)
+		data, err := userfile.ReadFile(path, maxOffsiteBytes)
 		totalSize += len(data)
 		switch {
-		case totalSize > maxOffsiteBytes, errors.Is(err, bus.ErrFileTooLarge):
+		case totalSize > maxOffsiteBytes, errors.Is(err, userfile.ErrFileTooLarge):
 			return nil, bus.E(bus.Invalid, "cannot add file %s: the secret files for uploading backups are limited to %d KiB in total",
 				path, maxOffsiteBytes>>10)
 		case err != nil:
@@ -104,7 +105,7 @@ func ReadOffsiteSecrets(paths []string) (map[string][]byte, error) {
 				WithHint("get the missing file from the operator who added it, or from their recovery file")
 		case files[name] != nil:
 			return nil, bus.E(bus.Invalid, "two secret files for the backup command have the same name, %s", name)
-		case bytes.Contains(bus.NormalizeText(data), []byte("AGE-SECRET-KEY-")):
+		case bytes.Contains(userfile.NormalizeText(data), []byte("AGE-SECRET-KEY-")):
 			return nil, bus.E(bus.Invalid, "file %s contains a decryption key, which must not be copied to the nodes", path).
 				WithHint("list only the credential files that the backup command needs to log in to the backup destination")
 		}

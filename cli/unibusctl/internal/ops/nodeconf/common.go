@@ -6,7 +6,7 @@ import (
 	"strings"
 	"unicode"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 )
 
 // CommonText recovers the operator's shared nats-server settings (the text of CommonFile) from a node's CommonConf, by
@@ -29,7 +29,7 @@ func CommonFileLine(path string, line int) int {
 	}
 
 	// Blank lines at the start of the file aren't copied.
-	text, _ := bus.ReadText(path) // the file is optional
+	text, _ := userfile.ReadText(path) // the file is optional
 	blank := text[:len(text)-len(bytes.TrimLeftFunc(text, unicode.IsSpace))]
 	return line - headerLines - introductionLines + bytes.Count(blank, []byte("\n"))
 }

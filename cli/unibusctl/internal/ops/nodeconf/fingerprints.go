@@ -7,7 +7,7 @@ import (
 	"io/fs"
 	"path/filepath"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 )
 
@@ -18,7 +18,7 @@ func SecretDigests(dir string) (map[string]string, error) {
 	for _, s := range Secrets() {
 		var contents []byte
 		for _, file := range []string{s.file, pki.GenerationPath(s.file, "next"), pki.GenerationPath(s.file, "old")} {
-			data, err := bus.ReadSecret(filepath.Join(dir, file))
+			data, err := userfile.ReadSecret(filepath.Join(dir, file))
 
 			// Older secrets directories have no file for the gateway's key, which is derived instead.
 			if file == gatewayKeyFile && lacksGatewayKey(dir) {

@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 )
@@ -248,7 +249,7 @@ func readSeed(dir, file string, k Key) (seed []byte, public string, err error) {
 }
 
 func readRequiredSecret(path, dir string) ([]byte, error) {
-	data, err := bus.ReadSecret(path)
+	data, err := userfile.ReadSecret(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, bus.E(bus.NotFound, "%s is missing",
 			path).WithHint("for a new cluster: unibusctl cluster init; for an existing one: unibusctl recovery use FILE; "+

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 )
@@ -86,7 +87,7 @@ func (n NodeSecrets) NotIn(dir string) ([]string, error) {
 
 		isKnown := false
 		for _, file := range []string{s.file, pki.GenerationPath(s.file, "next"), pki.GenerationPath(s.file, "old")} {
-			data, err := bus.ReadSecret(filepath.Join(dir, file))
+			data, err := userfile.ReadSecret(filepath.Join(dir, file))
 			if err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return nil, err
 			}

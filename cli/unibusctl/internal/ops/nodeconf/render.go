@@ -18,6 +18,7 @@ import (
 	"text/template"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
@@ -103,7 +104,7 @@ func (node Node) Files() ([]remote.File, error) {
 		config.APIListen = hostPort(node.ListenHost, n.Ports.API)
 	}
 
-	common, err := bus.ReadText(filepath.Join(filepath.Dir(inv.Path), CommonFile))
+	common, err := userfile.ReadText(filepath.Join(filepath.Dir(inv.Path), CommonFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, bus.E(bus.Invalid, "cannot read the nats-server settings shared by all nodes: %w", err)
 	}

@@ -17,6 +17,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/natsinfo"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -83,7 +85,7 @@ func (r Reach) DialSys(ctx context.Context) (*nats.Conn, error) {
 
 // dialWithSeedCheck checks that only its owner can read the seed file, and then calls Dial.
 func (r Reach) dialWithSeedCheck(ctx context.Context, seed, inbox string) (*nats.Conn, error) {
-	if _, err := bus.ReadSecret(seed); err != nil {
+	if _, err := userfile.ReadSecret(seed); err != nil {
 		return nil, err
 	}
 	return r.Dial(ctx, seed, inbox)
@@ -283,7 +285,7 @@ func WebSocketURLs(apiURLs []string) string {
 	var out []string
 	for _, raw := range apiURLs {
 		u := url.URL{Host: strings.TrimPrefix(strings.Trim(raw, " /"), "https://")}
-		out = append(out, "wss://"+net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "443"))+bus.WebSocketPath)
+		out = append(out, "wss://"+net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "443"))+protocol.WebSocketPath)
 	}
 	return strings.Join(out, ",")
 }

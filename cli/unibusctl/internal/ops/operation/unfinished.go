@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/localfile"
@@ -64,7 +65,7 @@ func Unfinished(inventory string) (notes []Note) {
 		}
 
 		note := Note{Path: filepath.Join(dir, entry.Name())}
-		if data, err := bus.ReadText(note.Path); err == nil && json.Unmarshal(data, &note) == nil && len(note.Args) > 0 {
+		if data, err := userfile.ReadText(note.Path); err == nil && json.Unmarshal(data, &note) == nil && len(note.Args) > 0 {
 			notes = append(notes, note)
 		}
 	}

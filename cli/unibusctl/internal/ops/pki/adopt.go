@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"os"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 )
 
 // LeafFiles returns the names of the files on a node that hold its own certificates and their keys.
@@ -67,8 +67,8 @@ func isIssuedFor(pair *KeyPair, node string, role LeafRole, trusted []*x509.Cert
 
 // read returns a certificate with its key, or nil if one of them is missing or corrupt.
 func (d LeafDir) read(role LeafRole) *KeyPair {
-	cert, _ := bus.ReadText(d.Cert(role))
-	key, _ := bus.ReadText(d.Key(role))
+	cert, _ := userfile.ReadText(d.Cert(role))
+	key, _ := userfile.ReadText(d.Key(role))
 	return parseLeaf(cert, key)
 }
 

@@ -19,7 +19,7 @@ import (
 	"strings"
 	"time"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
@@ -312,9 +312,9 @@ func readKey(path string) (crypto.Signer, error) {
 // readPEM returns the contents of the blocks in a PEM file, which must all be of type kind. path may also be the PEM
 // text of a certificate itself. Errors are sentence fragments, to which callers prepend the file name.
 func readPEM(path, kind string) ([][]byte, error) {
-	data, err := bus.ReadText(path)
+	data, err := userfile.ReadText(path)
 	switch {
-	case bus.IsInlineCA(path):
+	case userfile.IsInlineCA(path):
 		data = []byte(path)
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, errMissing

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -65,7 +66,7 @@ func ReadExternalCA(certFile, keyFile string) (*KeyPair, error) {
 		return nil, bus.E(bus.Invalid, "%s %s", certFile, problem)
 	}
 
-	data, err := bus.ReadSecret(keyFile)
+	data, err := userfile.ReadSecret(keyFile)
 	if err != nil {
 		return nil, err
 	}

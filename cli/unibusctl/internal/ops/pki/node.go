@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
@@ -19,7 +20,7 @@ import (
 func (d Dir) NodeFiles(inventory, node string) ([]remote.File, error) {
 	var files []remote.File
 	for _, ca := range CAs() {
-		data, err := bus.ReadText(d.CACert(ca))
+		data, err := userfile.ReadText(d.CACert(ca))
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil, bus.E(bus.NotFound, "the CA certificate %s is missing", d.CACert(ca)).
 				WithHint("for a new cluster: unibusctl cluster init; for an existing one: unibusctl recovery use FILE")
@@ -32,10 +33,10 @@ func (d Dir) NodeFiles(inventory, node string) ([]remote.File, error) {
 
 	dir := d.Node(node)
 	for _, role := range LeafRoles() {
-		certificate, err := bus.ReadText(dir.Cert(role))
+		certificate, err := userfile.ReadText(dir.Cert(role))
 		var key []byte
 		if err == nil {
-			key, err = bus.ReadSecret(dir.Key(role))
+			key, err = userfile.ReadSecret(dir.Key(role))
 		}
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil, bus.E(bus.NotFound, "node %s is missing the certificate %s or its private key", node, dir.Cert(role)).
@@ -135,7 +136,7 @@ func copyLeaf(from, to LeafDir, role LeafRole) error {
 }
 
 func copyFile(from, to string, mode fs.FileMode) error {
-	data, err := bus.ReadText(from)
+	data, err := userfile.ReadText(from)
 	if err == nil {
 		err = os.MkdirAll(filepath.Dir(to), 0o700)
 	}

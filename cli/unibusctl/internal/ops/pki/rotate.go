@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -57,7 +58,7 @@ func GenerationPath(file, generation string) string {
 // PromoteNext replaces the secret in file with its "next" version (see GenerationPath), and keeps the previous secret
 // as the "old" version. operation is used as a prefix in error messages.
 func PromoteNext(file, operation string) error {
-	old, err := bus.ReadSecret(file)
+	old, err := userfile.ReadSecret(file)
 	if err != nil {
 		return err
 	}

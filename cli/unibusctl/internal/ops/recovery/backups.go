@@ -11,6 +11,7 @@ import (
 	"filippo.io/age"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/longwork"
@@ -37,7 +38,7 @@ func (f *File) Trust() Trust {
 // nodes'.
 func SignersIn(secrets string) []string {
 	return signersOf(func(name string) []byte {
-		seed, _ := bus.ReadFile(filepath.Join(secrets, name), bus.MaxFileSize) // an unreadable key just isn't trusted
+		seed, _ := userfile.ReadFile(filepath.Join(secrets, name), userfile.MaxFileSize) // an unreadable key just isn't trusted
 		return seed
 	})
 }
@@ -50,7 +51,7 @@ func signersOf(read func(name string) []byte) (signers []string) {
 			continue
 		}
 		for _, name := range generations(key.File()) {
-			if public, err := key.Public(bus.NormalizeText(read(name))); err == nil {
+			if public, err := key.Public(userfile.NormalizeText(read(name))); err == nil {
 				signers = append(signers, public)
 			}
 		}

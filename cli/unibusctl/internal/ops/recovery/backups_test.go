@@ -21,8 +21,10 @@ import (
 	"filippo.io/age"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/control/record"
 )
 
 // emptyBackup returns the backup of a cluster without records.
@@ -42,7 +44,7 @@ type contents struct {
 
 // backupWith returns a backup in the format of docs/design/backup-format.md.
 func (d directory) backupWith(at time.Time, signerFile string, c contents) []byte {
-	signer := must(bus.ReadSeed(filepath.Join(d.secrets, signerFile)))
+	signer := must(userfile.ReadSeed(filepath.Join(d.secrets, signerFile)))
 	var file bytes.Buffer
 	fmt.Fprintf(&file, "unibus-backup 1\n"+`{"created_at":%q,"signer":%q,"scope":%s}`+"\n",
 		at.Format(time.RFC3339), must(signer.PublicKey()), cmp.Or(c.scope, "null"))
@@ -50,8 +52,8 @@ func (d directory) backupWith(at time.Time, signerFile string, c contents) []byt
 	fmt.Fprintf(w, `{"unibus_snapshot":1,"at":%q,"padding":%q}`+"\n", at.Format(time.RFC3339), strings.Repeat("x", c.padding))
 	records := map[string]string{}
 	if c.user != "" {
-		key := must(bus.ParseUserKey(must(must(bus.ReadSeed(filepath.Join(d.secrets, "sys.nk"))).PublicKey())))
-		user := bus.User{V: 1, Key: key, Handle: "mallory", Role: bus.Admin, Status: c.user, CreatedAt: noon}
+		key := must(bus.ParseUserKey(must(must(userfile.ReadSeed(filepath.Join(d.secrets, "sys.nk"))).PublicKey())))
+		user := record.User{V: 1, Key: key, Handle: "mallory", Role: bus.Admin, Status: c.user, CreatedAt: noon}
 		if c.user == bus.Revoked {
 			user.RevokedAt = &noon
 		}

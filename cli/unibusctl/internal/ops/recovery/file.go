@@ -18,6 +18,7 @@ import (
 	"golang.org/x/text/unicode/norm"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/internal/wording"
@@ -133,14 +134,14 @@ func Read(path string, identities []age.Identity) (*File, error) {
 
 // readEncrypted returns the binary age data of the recovery file at path, which may be stored as text or in binary.
 func readEncrypted(path string) (io.Reader, error) {
-	data, err := bus.ReadFile(path, maxFileBytes)
+	data, err := userfile.ReadFile(path, maxFileBytes)
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the recovery file: %w", err)
 	}
 	if bytes.HasPrefix(data, []byte("age-encryption.org/")) { // the user has re-encrypted it with the age tool
 		return bytes.NewReader(data), nil
 	}
-	return decodeArmor(path, string(bus.NormalizeText(data)))
+	return decodeArmor(path, string(userfile.NormalizeText(data)))
 }
 
 // decodeArmor returns the binary data in the armored (PEM-like) text of an age file. It ignores all white space, which

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
@@ -51,7 +51,7 @@ func linesOnlyIn(text, other []byte, mark string) (lines []string) {
 
 // settingLines returns the trimmed lines of text, except blank lines, comments and node addresses.
 func settingLines(text []byte) (lines []string) {
-	for line := range strings.Lines(string(bus.NormalizeText(text))) {
+	for line := range strings.Lines(string(userfile.NormalizeText(text))) {
 		line = strings.TrimSpace(line)
 		if line != "" && !strings.HasPrefix(line, "#") && !addressLinePattern.MatchString(line) {
 			lines = append(lines, line)

@@ -14,7 +14,7 @@ import (
 
 	"filippo.io/age"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
@@ -130,7 +130,7 @@ func (k Keys) MissingOffsite(declared inventory.BackupSettings) []string {
 
 // isSameText reports whether a and b are equal, ignoring text encoding and surrounding white space.
 func isSameText(a, b []byte) bool {
-	return bytes.Equal(bytes.TrimSpace(bus.NormalizeText(a)), bytes.TrimSpace(bus.NormalizeText(b)))
+	return bytes.Equal(bytes.TrimSpace(userfile.NormalizeText(a)), bytes.TrimSpace(userfile.NormalizeText(b)))
 }
 
 // Install writes the keys into dir. During a rotation, a key also has a "next" or "old" file. Install removes such
@@ -201,11 +201,11 @@ func Collect(inventoryPath, secrets string, cas pki.Dir, now time.Time) (*File, 
 	if f.CAs, err = ReadKeys(string(cas)); err != nil {
 		return nil, err
 	}
-	if f.Inventory, err = bus.ReadText(inventoryPath); err != nil {
+	if f.Inventory, err = userfile.ReadText(inventoryPath); err != nil {
 		return nil, err
 	}
 	if settings := filepath.Join(filepath.Dir(inventoryPath), SettingsName); localfile.Exists(settings) {
-		f.Settings, err = bus.ReadText(settings)
+		f.Settings, err = userfile.ReadText(settings)
 	}
 	return f, err
 }
@@ -215,7 +215,7 @@ func Collect(inventoryPath, secrets string, cas pki.Dir, now time.Time) (*File, 
 func (k Keys) BackupKeys() []age.Identity {
 	var all []age.Identity
 	for _, data := range k {
-		if identities, err := age.ParseIdentities(bytes.NewReader(bus.NormalizeText(data))); err == nil {
+		if identities, err := age.ParseIdentities(bytes.NewReader(userfile.NormalizeText(data))); err == nil {
 			all = append(all, identities...)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
@@ -104,7 +105,7 @@ func (f *File) differencesFrom(files map[string][]byte) (names []string) {
 	// the server's configuration, or the seed is in NextFile, where a node keeps its second version.
 	for _, key := range nodeconf.Keys() {
 		for _, name := range generations(key.File()) {
-			seed := bus.NormalizeText(f.Secrets[name])
+			seed := userfile.NormalizeText(f.Secrets[name])
 			public, err := key.Public(seed)
 			isListed := err == nil && bytes.Contains(files[nodeconf.AccountsConf], []byte(public))
 			if len(seed) > 0 && !isListed && !isSameText(seed, files["creds/"+key.NextFile()]) {

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
@@ -35,7 +35,7 @@ func (f *File) Backups() inventory.BackupSettings {
 func (f *File) digests() Keys {
 	digests := Keys{"BACKUP_PLACE": []byte(f.Backups().Place)}
 	for path, data := range f.keysByPath() {
-		digests[path] = fmt.Appendf(nil, "%x", sha256.Sum256(bytes.TrimSpace(bus.NormalizeText(data))))
+		digests[path] = fmt.Appendf(nil, "%x", sha256.Sum256(bytes.TrimSpace(userfile.NormalizeText(data))))
 	}
 	return digests
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 )
@@ -100,7 +101,7 @@ func PreserveFile(path string, now time.Time) (string, error) {
 	}
 
 	copyPath := unusedPath(now, func(suffix string) string { return pki.GenerationPath(path, replacedDir+"-"+suffix) })
-	data, err := bus.ReadFile(path, bus.MaxFileSize)
+	data, err := userfile.ReadFile(path, userfile.MaxFileSize)
 	if err == nil {
 		err = localfile.Create(copyPath, data, 0o600)
 	}

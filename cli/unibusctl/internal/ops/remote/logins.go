@@ -16,6 +16,7 @@ import (
 	"sync"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -160,7 +161,7 @@ func (o *operatorLogins) read() (map[string]string, error) {
 	if o.dir == "" {
 		return logins, errors.New("cannot find your configuration directory: neither HOME nor XDG_CONFIG_HOME is set")
 	}
-	text, err := bus.ReadText(filepath.Join(o.dir, loginsFile))
+	text, err := userfile.ReadText(filepath.Join(o.dir, loginsFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return logins, nil
 	}

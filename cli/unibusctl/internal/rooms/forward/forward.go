@@ -16,6 +16,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/supervisor"
@@ -60,7 +61,7 @@ func (f *Forwarder) LoadCursor(room bus.RoomID) (next uint64, at time.Time, err 
 		return 0, at, nil
 	}
 
-	raw, err := bus.ReadFile(f.CursorFile, bus.MaxFileSize)
+	raw, err := userfile.ReadFile(f.CursorFile, userfile.MaxFileSize)
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, at, nil
 	}
@@ -68,7 +69,7 @@ func (f *Forwarder) LoadCursor(room bus.RoomID) (next uint64, at time.Time, err 
 		return 0, at, bus.E(bus.Invalid, "the saved position (cursor) for room %s cannot be read: %w", room, err)
 	}
 
-	raw = bus.NormalizeText(raw)
+	raw = userfile.NormalizeText(raw)
 
 	// An empty file is created in advance for a container, which can only mount an existing file.
 	if len(bytes.TrimSpace(raw)) == 0 {

@@ -16,6 +16,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // signer is a user's key pair.
@@ -40,7 +41,7 @@ func (s *cursorStore) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if err := json.NewDecoder(r.Body).Decode(&in); err != nil || in.Revision != s.record.Revision {
 			w.Header().Set("Content-Type", "application/problem+json")
 			w.WriteHeader(http.StatusConflict)
-			_ = json.NewEncoder(w).Encode(bus.Problem{Type: bus.ProblemType + string(bus.Conflict)})
+			_ = json.NewEncoder(w).Encode(protocol.Problem{Type: protocol.ProblemType + string(bus.Conflict)})
 			return
 		}
 		in.Revision++

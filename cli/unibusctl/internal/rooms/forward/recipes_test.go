@@ -18,7 +18,7 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // recipeFromDocs extracts an example command from a page in docs/rooms.
@@ -83,7 +83,7 @@ func freeAddress(t *testing.T) string {
 func mustDeliver(t *testing.T, command, topic, text string) {
 	t.Helper()
 	f, out, m := newTestForwarder(t, command)
-	m.Topic, m.Data = bus.ReceivedTopic(topic), []byte(text)
+	m.Topic, m.Data = protocol.ReceivedTopic(topic), []byte(text)
 	if err := f.Deliver(t.Context(), m, "alice"); err != nil || out.Len() > 0 {
 		t.Fatalf("%s: %v %s", command, err, out)
 	}

@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // maxExportedLine fits the largest message as history --json prints it: as base64, and as text with every character escaped.
@@ -75,22 +76,22 @@ func (l *exportedLine) toOutgoing() (client.OutgoingMessage, error) {
 	}
 	// Remove the headers that belong to the original delivery. With the same message ID, the room could drop the new
 	// message as a duplicate, and nobody waits for replies to it.
-	for _, name := range []string{bus.MessageIDHeader, bus.OrderHeader, requestHeader} {
+	for _, name := range []string{protocol.MessageIDHeader, protocol.OrderHeader, requestHeader} {
 		header.Del(name)
 	}
 
 	// Only unibus itself, under its system key, publishes dead letters.
-	isDeadLetter := l.NKey == bus.SystemKey().NKey() && header.Get(bus.DeadLetterTopicHeader) != ""
+	isDeadLetter := l.NKey == bus.SystemKey().NKey() && header.Get(protocol.DeadLetterTopicHeader) != ""
 	if !isDeadLetter {
 		return out, nil
 	}
 
 	// Restore the job's topic, and remove the headers that describe its failure.
-	if header.Get(bus.DeadLetterOmittedHeader) == "payload" {
+	if header.Get(protocol.DeadLetterOmittedHeader) == "payload" {
 		return out, errors.New("this dead letter doesn't include the payload of the failed job")
 	}
 	if client.TopicMatches(bus.DeadLetterTopics("*"), out.Topic) { // otherwise the user has already changed the topic
-		out.Topic = header.Get(bus.DeadLetterTopicHeader)
+		out.Topic = header.Get(protocol.DeadLetterTopicHeader)
 	}
 	for name := range header {
 		if strings.HasPrefix(name, bus.HeaderPrefix+"Dead-") {

@@ -14,6 +14,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 )
 
 const (
@@ -139,7 +140,7 @@ func newLiveMessage(m client.Message, sender bus.MemberInfo) liveMessage {
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(m.Header)) {
-		if name == bus.ResponderHeader || name == bus.MessageIDHeader {
+		if name == protocol.ResponderHeader || name == protocol.MessageIDHeader {
 			continue // bookkeeping headers aren't printed
 		}
 		for _, value := range m.Header[name] {

@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/wording"
 )
@@ -94,7 +95,7 @@ func (s *Session) collectResponses(
 
 	// Ask the node that relays the responses to pass on only the first of each responder, and only one anonymous
 	// response.
-	opts.Header.Set(bus.OneEachHeader, "true")
+	opts.Header.Set(protocol.OneEachHeader, "true")
 
 	// senderNames finds the username to print for a response. Its map normally appears with the first lookup. Create it
 	// now, so that the loop can add the names that we already know.
@@ -113,7 +114,7 @@ func (s *Session) collectResponses(
 
 		// The relaying node puts the responder's nkey into this header. m.Sender is the responder's key in the form
 		// that the name cache uses.
-		nkey := m.Header.Get(bus.ResponderHeader)
+		nkey := m.Header.Get(protocol.ResponderHeader)
 		handle, isPending := pending[nkey]
 		if isPending {
 			senderNames.cache.byKey[m.Sender] = bus.MemberInfo{Handle: handle} // saves a lookup

@@ -12,11 +12,13 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/bus/wire/wildcard"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/cli/unibusctl/internal/rooms/forward"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/wording"
 )
 
@@ -453,7 +455,7 @@ func (m *memberCache) warnKeyReplaced(member bus.MemberInfo) {
 	}
 	m.warned[member.SignPub] = true
 
-	if keyChange.By == bus.InviteActor {
+	if keyChange.By == record.InviteActor {
 		m.Infof("%s", RebuiltHostNotice(member)) // the host has rejoined with a reusable invite
 		return
 	}
@@ -488,7 +490,7 @@ func (s *Session) printMessage(m client.Message, sender bus.MemberInfo) error {
 	// The JSON form is that of a stored message, which keeps only some headers, and one value of each.
 	headers := []bus.MessageHeader{}
 	for name, values := range m.Header {
-		if bus.IsKeptHeader(name) && len(values) > 0 {
+		if protocol.IsKeptHeader(name) && len(values) > 0 {
 			headers = append(headers, bus.MessageHeader{Name: name, Value: values[0]})
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/control/record"
 )
 
 // Two new members in a row are both looked up, while many unknown senders cause only a few requests.
@@ -42,7 +43,7 @@ func TestLookupLimiter(t *testing.T) {
 // A command gets the sender's handle even if the lookup must wait for a failover. If the lookup
 // fails, it gets the key, with a warning.
 func TestSenderNameOutlastsAnOutage(t *testing.T) {
-	key, down := bus.RandomPublicKey(), bus.E(bus.Unavailable, "no node answers")
+	key, down := record.RandomPublicKey(), bus.E(bus.Unavailable, "no node answers")
 	for _, c := range []struct {
 		outage, limit        time.Duration
 		known, want, warning string

@@ -15,6 +15,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/rooms/forward"
 	"unibus.internal/cli/unibusctl/internal/supervisor"
 	"unibus.internal/internal/natsd/stream"
@@ -275,8 +276,8 @@ func (w *worker) environment(job *client.Job) []string {
 	return []string{
 		"UNIBUS_QUEUE=" + w.Queue,
 		"UNIBUS_DELIVERIES=" + strconv.Itoa(job.Deliveries),
-		"UNIBUS_DEAD_TOPIC=" + deadLetterHeader.Get(bus.DeadLetterTopicHeader),
-		"UNIBUS_DEAD_REASON=" + deadLetterHeader.Get(bus.DeadLetterReasonHeader),
+		"UNIBUS_DEAD_TOPIC=" + deadLetterHeader.Get(protocol.DeadLetterTopicHeader),
+		"UNIBUS_DEAD_REASON=" + deadLetterHeader.Get(protocol.DeadLetterReasonHeader),
 	}
 }
 

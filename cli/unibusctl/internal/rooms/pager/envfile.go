@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 )
 
 var assignmentPattern = regexp.MustCompile(`^(?:export[ \t]+)?([A-Za-z_][A-Za-z0-9_]*)[ \t]*=[ \t]*`)
@@ -28,7 +29,7 @@ type EnvFile struct {
 // Unlike systemd, it accepts a byte order mark, UTF-16 and an "export" prefix. Errors never quote the file, because it contains
 // secrets.
 func ParseEnvFile(data []byte) (file EnvFile, err error) {
-	text := string(bus.NormalizeText(data))
+	text := string(userfile.NormalizeText(data))
 	for rest := text; ; {
 		// A byte order mark can also appear in the middle of concatenated files.
 		rest = strings.TrimLeft(rest, " \t\r\n\uFEFF")

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"io/fs"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 )
 
@@ -30,9 +30,9 @@ func (p *pager) loadState() {
 	}
 
 	state := newPersistentState()
-	raw, err := bus.ReadFile(p.opts.MemoryFile, bus.MaxFileSize)
+	raw, err := userfile.ReadFile(p.opts.MemoryFile, userfile.MaxFileSize)
 	if err == nil {
-		err = json.Unmarshal(bus.NormalizeText(raw), &state)
+		err = json.Unmarshal(userfile.NormalizeText(raw), &state)
 	}
 
 	switch {

@@ -14,6 +14,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -112,7 +113,7 @@ func (w *Watcher) Run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-bus.NextTick(time.Now(), pollInterval):
+		case <-tick.NextTick(time.Now(), pollInterval):
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 const (
@@ -92,8 +93,8 @@ func isLockedOut(state access.State, e event, now time.Time) bool {
 
 // isGrantRevoked reports whether an admin has revoked u's access to e's account. A grant that merely expired doesn't
 // count, because nobody decided that.
-func isGrantRevoked(u bus.User, e event) bool {
-	return slices.ContainsFunc(u.AccountGrants(), func(g bus.AccountGrant) bool {
+func isGrantRevoked(u record.User, e event) bool {
+	return slices.ContainsFunc(u.AccountGrants(), func(g record.AccountGrant) bool {
 		return g.Account == e.Account && g.EndedAt != nil && g.RevokedBy != ""
 	})
 }
@@ -101,13 +102,13 @@ func isGrantRevoked(u bus.User, e event) bool {
 // hasReplacedToken reports whether the login rejected in e used a revoked token that u has already replaced, by logging
 // in after a newer token was created. That happens when a token is rotated without downtime. The rejection then comes
 // from the old process, and is harmless.
-func hasReplacedToken(u bus.User, e event, now time.Time) bool {
+func hasReplacedToken(u record.User, e event, now time.Time) bool {
 	rejected, isKnown := u.LoginToken(e.Token)
 	if !isKnown || rejected.Ended != bus.TokenRevoked {
 		return false
 	}
 
-	return slices.ContainsFunc(u.LoginTokens(), func(t bus.LoginToken) bool {
+	return slices.ContainsFunc(u.LoginTokens(), func(t record.LoginToken) bool {
 		// A successor is a token for the same purpose that is no older and still valid.
 		isSuccessor := t.Account == rejected.Account && t.Leaf == rejected.Leaf && !t.CreatedAt.Before(rejected.CreatedAt) &&
 			u.TokenEnd(t, now) == ""

@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // This file finds clients that haven't set the inbox prefix of their user's private inbox. nats-server rejects their
@@ -49,8 +50,8 @@ func privateInboxRights(state access.State, key bus.UserKey, account bus.AppAcco
 
 // HasPrivateInboxes reports whether any user has a private inbox. If not, [Stalls] finds nothing.
 func HasPrivateInboxes(state access.State) bool {
-	return slices.ContainsFunc(state.UsersWithLogins(), func(u bus.User) bool {
-		return slices.ContainsFunc(u.ValidGrants(state.Now), func(g bus.AccountGrant) bool { return g.Inbox != "" })
+	return slices.ContainsFunc(state.UsersWithLogins(), func(u record.User) bool {
+		return slices.ContainsFunc(u.ValidGrants(state.Now), func(g record.AccountGrant) bool { return g.Inbox != "" })
 	})
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -29,7 +30,7 @@ func TestClientWithoutInboxPrefixIsReported(t *testing.T) {
 		"a publisher that didn't wait": {"publish:a", "_INBOX.web", traffic{sent: 1}, false},
 	} {
 		f := newFixture(t)
-		u := accesstest.User(accesstest.Key(t), "web").WithAccountGrants([]bus.AccountGrant{
+		u := accesstest.User(accesstest.Key(t), "web").WithAccountGrants([]record.AccountGrant{
 			{Account: "shop", Mode: bus.AccountPatterns, Presets: []bus.Preset{c.preset}, Inbox: c.inbox},
 		})
 		f.records.Put(1, u.Key.Hex(), accesstest.Encode(t, u))

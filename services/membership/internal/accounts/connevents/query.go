@@ -5,7 +5,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/account/connreport"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // Query selects events. The zero value selects all that are not routine.
@@ -46,7 +48,7 @@ func describe(state access.State, e event) bus.ConnectionEvent {
 		Count: e.Count, First: apiTime(e.First), Last: apiTime(e.Last), Node: e.Node, Address: e.Address, Client: e.Client,
 		Unverified: e.Unverified, Routine: isRoutine(e), Recovered: e.Recovered,
 	}
-	var u bus.User
+	var u record.User
 	if key, err := bus.ParseUserKey(e.User); err == nil {
 		u, _, _ = state.User(key)
 		out.Handle = u.Handle
@@ -54,7 +56,7 @@ func describe(state access.State, e event) bus.ConnectionEvent {
 	}
 
 	// Start with the general explanation. Then adapt it to a leaf node, and to the login tokens that the user has.
-	out.Explanation = out.Explain()
+	out.Explanation = connreport.Explain(out)
 	if isLeafEvent(state, e) {
 		out.Explanation = explainForLink(out)
 	}

@@ -5,13 +5,14 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // adviseOnToken returns the explanation of the rejected login e, with its advice to create a new login token adapted to
 // the tokens that u has. It adds an --expires flag to the suggested command, explanation.Next, to keep the lifetime of
 // the credential that is replaced. Otherwise, a service that had a permanent credential would be locked out again when
 // the default lifetime runs out.
-func adviseOnToken(e bus.ConnectionEvent, u bus.User, now time.Time) bus.Explanation {
+func adviseOnToken(e bus.ConnectionEvent, u record.User, now time.Time) bus.Explanation {
 	explanation := e.Explanation
 	if e.Reason == "key_disabled" { // a key has no expiry of its own
 		explanation.Next += " --expires never"
@@ -40,7 +41,7 @@ func adviseOnToken(e bus.ConnectionEvent, u bus.User, now time.Time) bus.Explana
 
 // lifetimeFlag returns the "token create" flag that gives a new token the same lifetime as t, or "" for the default. It
 // rounds to whole days, unless the lifetime is shorter than a day.
-func lifetimeFlag(t bus.LoginToken) string {
+func lifetimeFlag(t record.LoginToken) string {
 	if t.ExpiresAt == nil {
 		return " --expires never"
 	}

@@ -6,7 +6,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/account/connreport"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 )
 
 // After a token has ended, the advice mentions a newer token only if that one can replace it, and keeps the old token's lifetime.
@@ -16,7 +18,7 @@ func TestTokenAdviceFitsTheUsersTokens(t *testing.T) {
 	created := now.Add(-10 * day)
 	for name, c := range map[string]struct {
 		lifetime      time.Duration // of the ended token; 0 is permanent
-		other         bus.LoginToken
+		other         record.LoginToken
 		wantFlag      string
 		mentionsOther bool
 	}{
@@ -24,13 +26,13 @@ func TestTokenAdviceFitsTheUsersTokens(t *testing.T) {
 		"a year":              {lifetime: 365 * day, wantFlag: " --expires 365d"},
 		"an hour":             {lifetime: time.Hour, wantFlag: " --expires 1h"},
 		"the default":         {lifetime: 90*day - time.Second},
-		"a newer token":       {lifetime: 90 * day, other: bus.LoginToken{CreatedAt: now}, mentionsOther: true},
-		"a revoked newer one": {lifetime: 90 * day, other: bus.LoginToken{CreatedAt: now, Ended: bus.TokenRevoked}},
-		"another name":        {lifetime: 90 * day, other: bus.LoginToken{CreatedAt: now, Name: "staging"}},
-		"one for a leaf node": {lifetime: 90 * day, other: bus.LoginToken{CreatedAt: now, Leaf: true}},
-		"one for another use": {lifetime: 90 * day, other: bus.LoginToken{CreatedAt: now, Account: "shop"}},
+		"a newer token":       {lifetime: 90 * day, other: record.LoginToken{CreatedAt: now}, mentionsOther: true},
+		"a revoked newer one": {lifetime: 90 * day, other: record.LoginToken{CreatedAt: now, Ended: bus.TokenRevoked}},
+		"another name":        {lifetime: 90 * day, other: record.LoginToken{CreatedAt: now, Name: "staging"}},
+		"one for a leaf node": {lifetime: 90 * day, other: record.LoginToken{CreatedAt: now, Leaf: true}},
+		"one for another use": {lifetime: 90 * day, other: record.LoginToken{CreatedAt: now, Account: "shop"}},
 	} {
-		old := bus.LoginToken{ID: "00000000000000a1", CreatedAt: created, Ended: bus.TokenRevoked}
+		old := record.LoginToken{ID: "00000000000000a1", CreatedAt: created, Ended: bus.TokenRevoked}
 		if c.lifetime > 0 {
 			old.ExpiresAt = new(created.Add(c.lifetime))
 		}
@@ -38,8 +40,8 @@ func TestTokenAdviceFitsTheUsersTokens(t *testing.T) {
 		u := accesstest.User(accesstest.Key(t), "billing")
 		u.Machine = true
 		e := bus.ConnectionEvent{Kind: bus.Refusal, Reason: "token_ended", Handle: u.Handle, Token: old.ID}
-		e.Explanation = e.Explain()
-		x := adviseOnToken(e, u.WithLoginTokens([]bus.LoginToken{old, c.other}), now)
+		e.Explanation = connreport.Explain(e)
+		x := adviseOnToken(e, u.WithLoginTokens([]record.LoginToken{old, c.other}), now)
 		if x.Next != "unibusctl token create --user billing --rooms"+c.wantFlag || strings.Contains(x.Advice, c.other.ID) != c.mentionsOther {
 			t.Errorf("%s: %+v", name, x)
 		}
@@ -49,13 +51,13 @@ func TestTokenAdviceFitsTheUsersTokens(t *testing.T) {
 // A rotation shortens the old token's life, which the advice must not pass on to a new token.
 func TestTokenAdviceAfterARotation(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
-	old := bus.LoginToken{ID: "00000000000000a1", CreatedAt: now.Add(-time.Hour), ExpiresAt: &now}
-	successor := bus.LoginTokenFor(bus.NewSuccessorToken(old.ID))
+	old := record.LoginToken{ID: "00000000000000a1", CreatedAt: now.Add(-time.Hour), ExpiresAt: &now}
+	successor := record.LoginTokenFor(bus.NewSuccessorToken(old.ID))
 	successor.CreatedAt = now
 
-	u := accesstest.User(accesstest.Key(t), "billing").WithLoginTokens([]bus.LoginToken{old, successor})
+	u := accesstest.User(accesstest.Key(t), "billing").WithLoginTokens([]record.LoginToken{old, successor})
 	e := bus.ConnectionEvent{Kind: bus.Refusal, Reason: "token_ended", Handle: u.Handle, Token: old.ID}
-	e.Explanation = e.Explain()
+	e.Explanation = connreport.Explain(e)
 	if x := adviseOnToken(e, u, now); !strings.HasSuffix(x.Next, " --expires never") {
 		t.Errorf("%+v", x)
 	}
@@ -64,8 +66,8 @@ func TestTokenAdviceAfterARotation(t *testing.T) {
 // A token that takes the place of a disabled key is permanent, like the key.
 func TestTokenAdviceAfterADisabledKey(t *testing.T) {
 	e := bus.ConnectionEvent{Kind: bus.Refusal, Reason: "key_disabled", Handle: "billing", Account: "shop"}
-	e.Explanation = e.Explain()
-	if x := adviseOnToken(e, bus.User{}, time.Time{}); x.Next != "unibusctl token create --user billing --account shop --expires never" {
+	e.Explanation = connreport.Explain(e)
+	if x := adviseOnToken(e, record.User{}, time.Time{}); x.Next != "unibusctl token create --user billing --account shop --expires never" {
 		t.Errorf("%+v", x)
 	}
 }

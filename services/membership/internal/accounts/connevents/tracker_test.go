@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/account/connreport"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -201,23 +202,23 @@ func TestCatchingUp(t *testing.T) {
 func TestLockedOutMachine(t *testing.T) {
 	for _, tt := range []struct {
 		name     string
-		change   func(u *bus.User, now time.Time)
+		change   func(u *record.User, now time.Time)
 		isListed bool
 	}{
-		{"only its token is revoked", func(*bus.User, time.Time) {}, true},
-		{"it is suspended", func(u *bus.User, _ time.Time) { u.Status = bus.Suspended }, false},
-		{"it is revoked", func(u *bus.User, now time.Time) { u.Status, u.RevokedAt = bus.Revoked, &now }, false},
-		{"it is a person", func(u *bus.User, _ time.Time) { u.Machine = false }, false},
-		{"its grant has expired", func(u *bus.User, now time.Time) { (*u.Grants)[0].EndedAt = &now }, true},
-		{"its grant is revoked", func(u *bus.User, now time.Time) { (*u.Grants)[0].EndedAt, (*u.Grants)[0].RevokedBy = &now, "direct" }, false},
-		{"it has logged in since it got a new token", func(u *bus.User, now time.Time) { addToken(u, now.Add(-time.Minute), "") }, false},
-		{"it has not used its new token", func(u *bus.User, now time.Time) { addToken(u, now.Add(time.Minute), "") }, true},
+		{"only its token is revoked", func(*record.User, time.Time) {}, true},
+		{"it is suspended", func(u *record.User, _ time.Time) { u.Status = bus.Suspended }, false},
+		{"it is revoked", func(u *record.User, now time.Time) { u.Status, u.RevokedAt = bus.Revoked, &now }, false},
+		{"it is a person", func(u *record.User, _ time.Time) { u.Machine = false }, false},
+		{"its grant has expired", func(u *record.User, now time.Time) { (*u.Grants)[0].EndedAt = &now }, true},
+		{"its grant is revoked", func(u *record.User, now time.Time) { (*u.Grants)[0].EndedAt, (*u.Grants)[0].RevokedBy = &now, "direct" }, false},
+		{"it has logged in since it got a new token", func(u *record.User, now time.Time) { addToken(u, now.Add(-time.Minute), "") }, false},
+		{"it has not used its new token", func(u *record.User, now time.Time) { addToken(u, now.Add(time.Minute), "") }, true},
 	} {
 		f := newFixture(t)
 		u := accesstest.User(accesstest.Key(t), "billing")
 		u.Machine = true
 		full := bus.AccountAccess{Account: "shop", Mode: bus.AccountFull}
-		u.Grants = &[]bus.AccountGrant{{AccountAccess: full, GrantedAt: f.records.T, GrantedBy: "direct"}}
+		u.Grants = &[]record.AccountGrant{{AccountAccess: full, GrantedAt: f.records.T, GrantedBy: "direct"}}
 		revoked := addToken(&u, f.records.T.Add(-time.Hour), bus.TokenRevoked)
 		tt.change(&u, f.records.T)
 		f.records.Put(1, u.Key.Hex(), accesstest.Encode(t, u))
@@ -237,8 +238,8 @@ func TestLockedOutMachine(t *testing.T) {
 	}
 }
 
-func addToken(u *bus.User, createdAt time.Time, ended bus.TokenEnd) (id string) {
-	_, token := bus.GenerateLoginToken()
+func addToken(u *record.User, createdAt time.Time, ended bus.TokenEnd) (id string) {
+	_, token := record.GenerateLoginToken()
 	token.Account, token.CreatedAt, token.CreatedBy, token.Ended = "shop", createdAt, "direct", ended
 	u.Tokens = new(append(u.LoginTokens(), token))
 	return token.ID

@@ -17,6 +17,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/workload"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -86,7 +87,7 @@ func (f *Fetcher) Run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-bus.NextTick(time.Now(), checkInterval):
+		case <-tick.NextTick(time.Now(), checkInterval):
 		}
 
 		issuers := f.cfg.Admin.View.State().Issuers()

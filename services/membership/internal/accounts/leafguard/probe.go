@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 )
 
 // ErrForeign means that a leaf listener doesn't handle logins like the one that unibus configures.
@@ -80,7 +81,7 @@ func readNonce(conn net.Conn) ([]byte, error) {
 
 // signLogin returns the JSON for a CONNECT message that authenticates with the nkey in seedFile, by signing nonce.
 func signLogin(seedFile string, nonce []byte) ([]byte, error) {
-	key, err := bus.ReadSeed(seedFile)
+	key, err := userfile.ReadSeed(seedFile)
 	if err != nil {
 		return nil, err
 	}

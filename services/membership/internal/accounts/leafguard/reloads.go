@@ -14,6 +14,7 @@ import (
 	"unibus.internal/internal/account/leaflink"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -34,7 +35,7 @@ type Config struct {
 // interrupted commands.
 func WatchReloads(ctx context.Context, cfg Config) {
 	w := reloadWatch{Config: cfg}
-	for stream.Pause(ctx, bus.UntilNextTick(time.Now(), checkInterval)) == nil {
+	for stream.Pause(ctx, tick.UntilNextTick(time.Now(), checkInterval)) == nil {
 		serverID := cfg.Conn.ConnectedServerId()
 		if serverID == "" || serverID == w.serverWithoutListener {
 			continue

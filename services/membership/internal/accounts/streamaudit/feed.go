@@ -17,6 +17,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/natsinfo"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -97,7 +98,7 @@ func logIn(ctx context.Context, tcpConn net.Conn, host string, options sys.Conne
 		return nil, err
 	}
 
-	key, err := bus.ReadSeed(options.SeedFile)
+	key, err := userfile.ReadSeed(options.SeedFile)
 	if err != nil {
 		return nil, err
 	}

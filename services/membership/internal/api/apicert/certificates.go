@@ -12,7 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
+	"unibus.internal/internal/tick"
 )
 
 // Certificates serves the API's TLS certificate from files, and loads a renewed certificate and key without a restart.
@@ -58,13 +59,13 @@ func (c *Certificates) Reload() error {
 	return nil
 }
 
-// readKeyPair reads a PEM certificate chain and its key, in any encoding that bus.ReadText accepts.
+// readKeyPair reads a PEM certificate chain and its key, in any encoding that userfile.ReadText accepts.
 func readKeyPair(certFile, keyFile string) (tls.Certificate, error) {
-	certPEM, err := bus.ReadText(certFile)
+	certPEM, err := userfile.ReadText(certFile)
 	if err != nil {
 		return tls.Certificate{}, err
 	}
-	keyPEM, err := bus.ReadText(keyFile)
+	keyPEM, err := userfile.ReadText(keyFile)
 	if err != nil {
 		return tls.Certificate{}, err
 	}
@@ -74,7 +75,7 @@ func readKeyPair(certFile, keyFile string) (tls.Certificate, error) {
 // withIssuer returns a DER chain of leaf and the CA in caFile that signed it. If no CA in the file signed leaf, the
 // chain contains only leaf.
 func withIssuer(leaf *x509.Certificate, caFile string) ([][]byte, error) {
-	rest, err := bus.ReadText(caFile)
+	rest, err := userfile.ReadText(caFile)
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the CA: %w", err)
 	}
@@ -94,7 +95,7 @@ func withIssuer(leaf *x509.Certificate, caFile string) ([][]byte, error) {
 // ClientCA returns the certificates in the node's CA file as PEM, or "" if the file is unreadable. During a CA rotation, they include
 // both the old and the new CA. Anything else in the file is left out, in case it is a key.
 func (c *Certificates) ClientCA() string {
-	rest, _ := bus.ReadText(c.caFile)
+	rest, _ := userfile.ReadText(c.caFile)
 	var certificates []byte
 	for {
 		var block *pem.Block
@@ -126,7 +127,7 @@ func (c *Certificates) Watch(ctx context.Context, interval time.Duration, reload
 		case <-ctx.Done():
 			return
 		case <-reload:
-		case <-bus.NextTick(time.Now(), interval):
+		case <-tick.NextTick(time.Now(), interval):
 			if c.newestModTime().Equal(c.current.Load().mtime) {
 				continue
 			}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/services/membership/internal/api/problem"
 	"unibus.internal/services/membership/internal/api/route"
 	"unibus.internal/services/membership/internal/api/schema"
@@ -83,7 +84,7 @@ type jsonObject map[string]any
 // are not in their table.
 func Build(version string, routes []route.Route) []byte {
 	schemas := schema.NewResponseBuilder()
-	problemSchema := schemas.For(reflect.TypeFor[bus.Problem]())
+	problemSchema := schemas.For(reflect.TypeFor[protocol.Problem]())
 
 	// The error responses are shared by all operations.
 	responses := jsonObject{}
@@ -94,17 +95,17 @@ func Build(version string, routes []route.Route) []byte {
 		headers := jsonObject{"X-Request-Id": jsonObject{"$ref": "#/components/headers/RequestId"}}
 		switch status {
 		case http.StatusServiceUnavailable, http.StatusTooManyRequests:
-			headers[bus.EffectHeader] = jsonObject{
+			headers[protocol.EffectHeader] = jsonObject{
 				"description": "The value none means that nothing was changed, so it is safe to try another node.",
-				"schema":      schema.Enum("", bus.EffectNone),
+				"schema":      schema.Enum("", protocol.EffectNone),
 			}
 			headers["Retry-After"] = jsonObject{"description": "How many seconds to wait before retrying.", "schema": jsonObject{"type": "integer", "minimum": 1}}
 		case http.StatusUnauthorized:
 			headers["WWW-Authenticate"] = jsonObject{"schema": jsonObject{"type": "string"}}
-			headers[bus.HostStatusHeader] = jsonObject{
+			headers[protocol.HostStatusHeader] = jsonObject{
 				"description": "Sent if the Host header caused the failure. The value unknown means that the API doesn't serve that name, " +
-					"and changed means that it differs from " + bus.RequestedHostHeader + ", usually because a proxy rewrote it.",
-				"schema": schema.Enum("", bus.HostUnknown, bus.HostChanged),
+					"and changed means that it differs from " + protocol.RequestedHostHeader + ", usually because a proxy rewrote it.",
+				"schema": schema.Enum("", protocol.HostUnknown, protocol.HostChanged),
 			}
 		}
 		responses[strconv.Itoa(status)] = jsonObject{
@@ -247,7 +248,7 @@ func describeRoute(o route.Route, schemas *schema.Builder) jsonObject {
 
 // exampleProblem returns an example problem document for an HTTP status, for the OpenAPI document. It is built by the
 // same code as real error responses.
-func exampleProblem(status int) bus.Problem {
+func exampleProblem(status int) protocol.Problem {
 	for code, s := range problem.StatusByCode {
 		if s == status {
 			p, _ := problem.New(bus.E(code, "in words for people"), "5f0c1f2e3d4c5b6a")

@@ -4,6 +4,7 @@ import (
 	"reflect"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/health/scrape"
 	"unibus.internal/services/membership/internal/api/route"
 	"unibus.internal/services/membership/internal/api/schema"
@@ -28,7 +29,7 @@ func unsignedRoutesOpenAPI(schemas *schema.Builder) jsonObject {
 		scrape.MembershipPath:          metricsOpenAPI("scrapeMembership", "unibus-membership"),
 		scrape.AuthcalloutPath:         metricsOpenAPI("scrapeAuthcallout", "unibus-authcallout"),
 		route.SSOPath:                  ssoOfferOpenAPI(schemas),
-		bus.WebSocketPath:              webSocketOpenAPI(),
+		protocol.WebSocketPath:         webSocketOpenAPI(),
 		webhook.PostPath:               webhookOpenAPI(schemas, false /* hasSecretInPath */),
 		webhook.PostPath + "/{secret}": webhookOpenAPI(schemas, true /* hasSecretInPath */),
 		webhook.ReadPath:               readOpenAPI(),

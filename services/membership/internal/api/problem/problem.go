@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/audit"
 )
 
@@ -63,7 +64,7 @@ func (l *rateLimitedError) Unwrap() error { return l.err }
 // New converts an error to a JSON problem document and the headers to send with it. An error without a code
 // becomes an internal one, and the client does not get its text. An unauthenticated caller always gets the same
 // response, without a request ID.
-func New(err error, requestID string) (bus.Problem, http.Header) {
+func New(err error, requestID string) (protocol.Problem, http.Header) {
 	code := bus.CodeOf(err)
 	header := http.Header{}
 	status := StatusByCode[code]
@@ -72,7 +73,7 @@ func New(err error, requestID string) (bus.Problem, http.Header) {
 		status = http.StatusInternalServerError
 	}
 
-	p := bus.Problem{Title: http.StatusText(status), Status: status, RequestID: requestID}
+	p := protocol.Problem{Title: http.StatusText(status), Status: status, RequestID: requestID}
 	switch e := new(bus.Error); {
 	case code == bus.Unauthenticated:
 		p.Detail = "a signed request of an active user is needed"
@@ -110,7 +111,7 @@ func New(err error, requestID string) (bus.Problem, http.Header) {
 		header.Set("Retry-After", strconv.Itoa(max(1, int((retry+time.Second-1)/time.Second)))) // whole seconds, rounded up
 	}
 
-	p.Type = bus.ProblemType + string(code)
+	p.Type = protocol.ProblemType + string(code)
 	return p, header
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/apibody"
+	"unibus.internal/internal/control/record"
 )
 
 // Schema is one JSON Schema (2020-12) of the OpenAPI document. Request validation uses the same values, so it always
@@ -214,7 +215,7 @@ func Name(t reflect.Type) string {
 }
 
 // maxListItems limits every list in a request.
-const maxListItems = bus.MaxRoomsPerUser
+const maxListItems = record.MaxRoomsPerUser
 
 // objectSchema returns the JSON schema of struct type t, with a property for each field that has a JSON name.
 func (b *Builder) objectSchema(t reflect.Type) *Schema {

@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // idToken returns a valid ID token for the subject 8f3a, with further claims.
@@ -26,7 +27,7 @@ func (p *fakeProvider) idToken(t *testing.T, more map[string]any) string {
 
 func (p *fakeProvider) verify(t *testing.T, v *Verifier, userinfo bool, in bus.SignIn) (access.Token, error) {
 	settings := bus.SSO{V: 1, Issuer: p.URL, Client: "unibus", Userinfo: &userinfo}
-	return v.VerifyToken(t.Context(), settings, 1, bus.RandomPublicKey(), in)
+	return v.VerifyToken(t.Context(), settings, 1, record.RandomPublicKey(), in)
 }
 
 // Groups at userinfo count only for the person and the sign-in of the ID token. No failure is taken for "no groups".

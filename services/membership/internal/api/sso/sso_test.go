@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 type nodeKey struct{ ed25519.PrivateKey }
@@ -97,7 +98,7 @@ func TestVerifyIDToken(t *testing.T) {
 	began := now
 	v := New(nodeKey{private}, func() time.Time { return now })
 	sso := bus.SSO{V: 1, Issuer: c.URL, Client: "unibus"}
-	ann, eve := bus.RandomPublicKey(), bus.RandomPublicKey()
+	ann, eve := record.RandomPublicKey(), record.RandomPublicKey()
 	refreshed := func(in *bus.SignIn) { in.Challenge = "" }
 	for name, x := range map[string]struct {
 		header, claims map[string]any // in place of the good ones; nil: without

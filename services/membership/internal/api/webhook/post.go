@@ -15,9 +15,11 @@ import (
 	"github.com/nats-io/nuid"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/hook"
 	"unibus.internal/services/membership/internal/api/throttle"
 	"unibus.internal/services/membership/internal/rooms/recorder"
@@ -154,7 +156,7 @@ func (wh *Handler) handlePost(x *Exchange) Response {
 // body. In the second case, the returned signedBody must be verified before the message is accepted.
 func authenticateHook(state access.State, r *http.Request) (*access.Access, *signedBody) {
 	secret := requestSecret(r)
-	hash := bus.HashHookSecret(secret)
+	hash := record.HashHookSecret(secret)
 	if bySecret := state.HookBySecret(hash); bySecret.MayPostWithSecret(hash, state.Now) { // false if bySecret is nil
 		return bySecret, nil
 	}
@@ -290,7 +292,7 @@ func (wh *Handler) ingestMessage(x *Exchange, hookAccess *access.Access, topic s
 
 // storeMessage stores parsed in the room of the webhook hookUser, with the sender and topic of toStore. If the message is
 // too large, the response has status 413, and its text is only the cause.
-func (wh *Handler) storeMessage(x *Exchange, hookUser bus.User, toStore recorder.Message, parsed hook.Message) Response {
+func (wh *Handler) storeMessage(x *Exchange, hookUser record.User, toStore recorder.Message, parsed hook.Message) Response {
 	hookConfig := hookUser.Hook
 
 	// Complete the message, and encode it.
@@ -319,7 +321,7 @@ func (wh *Handler) storeMessage(x *Exchange, hookUser bus.User, toStore recorder
 		if seq, ok := wh.hasAlertReturned(ctx, hookConfig.Room, toStore, parsed); ok {
 			// Build the new ID from the start of the old one and the newest sequence number, so that every sender of
 			// this alert derives the same ID. header is the map in toStore, so this changes that message.
-			header[bus.MessageIDHeader] = []string{fmt.Sprintf("%s-%d", parsed.ID[:40], seq)}
+			header[protocol.MessageIDHeader] = []string{fmt.Sprintf("%s-%d", parsed.ID[:40], seq)}
 			result = wh.recorder.PublishWithRetry(ctx, hookConfig.Room, toStore)
 		}
 	}
@@ -347,7 +349,7 @@ func tooLargeResponse(text string) Response {
 // rejectOversized rejects a message that the room could never store whole. cause gives the limit that it exceeds. If the
 // message was a notification of alerts, alert is not nil, and is stored in its place so that somebody is paged.
 func (wh *Handler) rejectOversized(
-	x *Exchange, hookUser bus.User, envelope recorder.Message, alert *hook.Message, cause string,
+	x *Exchange, hookUser record.User, envelope recorder.Message, alert *hook.Message, cause string,
 ) Response {
 	if alert == nil {
 		return tooLargeResponse("nothing was stored: " + cause + ". Send smaller messages")
@@ -392,7 +394,7 @@ func encodeHookMessage(m hook.Message) (data []byte, header nats.Header) {
 	// originalOffset is where the sender's original document starts in data, or 0 if there is none.
 	data, originalOffset, alerts := m.Encode()
 
-	header = nats.Header{bus.MessageIDHeader: {m.ID}}
+	header = nats.Header{protocol.MessageIDHeader: {m.ID}}
 	if originalOffset > 0 {
 		header[bus.OriginalHeader] = []string{strconv.Itoa(originalOffset)}
 	}
@@ -423,7 +425,7 @@ func (wh *Handler) parseMessage(ctx context.Context, topic string, body []byte, 
 
 // expiryWarningStart returns the time from which the webhook user u warns of its expiry: the last tenth of its secret's
 // lifetime, but at most expiryWarningPeriod. It returns the zero time if the hook never expires.
-func expiryWarningStart(u bus.User) time.Time {
+func expiryWarningStart(u record.User) time.Time {
 	if u.ExpiresAt == nil || len(u.Hook.Secrets) == 0 {
 		return time.Time{}
 	}
@@ -433,7 +435,7 @@ func expiryWarningStart(u bus.User) time.Time {
 
 // expiryWarning returns a line to append to the messages of the webhook user u if it expires soon, and otherwise "".
 // Without the warning, the room's members would mistake the expiry for an outage.
-func expiryWarning(u bus.User, now time.Time) string {
+func expiryWarning(u record.User, now time.Time) string {
 	if from := expiryWarningStart(u); from.IsZero() || now.Before(from) {
 		return ""
 	}
@@ -489,7 +491,7 @@ func (wh *Handler) publishWarning(ctx context.Context, h bus.HookInfo, id, text 
 	if err == nil && isOutstanding {
 		m := recorder.Message{
 			Sender: h.SignPub, RateKey: h.SignPub, Topic: h.Topic,
-			Header: nats.Header{bus.MessageIDHeader: {id}}, Data: []byte(text),
+			Header: nats.Header{protocol.MessageIDHeader: {id}}, Data: []byte(text),
 		}
 		isOutstanding = wh.recorder.Publish(ctx, h.Room, m).Seq == 0 // it stays outstanding if it wasn't stored, which sequence 0 shows
 	}

@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/services/membership/internal/api/throttle"
 )
 
@@ -26,7 +27,7 @@ func TestSlowSenderHoldsNoSlot(t *testing.T) {
 	})
 	speak := func(body io.Reader) Response {
 		x := &Exchange{Writer: httptest.NewRecorder(), Request: httptest.NewRequest(http.MethodPost, PostPath, body), Gate: openGate{}}
-		return handler.ingestMessage(x, &access.Access{User: bus.User{Hook: &bus.Hook{}}}, "t")
+		return handler.ingestMessage(x, &access.Access{User: record.User{Hook: &record.Hook{}}}, "t")
 	}
 
 	slow, sender := io.Pipe()

@@ -16,6 +16,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/services/membership/internal/api/problem"
 	"unibus.internal/services/membership/internal/node/health"
@@ -145,7 +146,7 @@ func (wh *Handler) handleRead(x *Exchange) Response {
 	if !x.Gate.AllowAddress() {
 		return wh.retryLater(x, "rate_address", "too many requests from this address")
 	}
-	secretHash := bus.HashHookSecret(headerSecret(x.Request))
+	secretHash := record.HashHookSecret(headerSecret(x.Request))
 	tokenAccess, err := wh.authorizeReader(secretHash, func(access.State) {})
 	if err != nil {
 		return wh.retryLater(x, "no_lease", noLeaseText)
@@ -197,7 +198,7 @@ func (wh *Handler) handleRead(x *Exchange) Response {
 // longPoll reads a room repeatedly, until there is something to return or q.wait has elapsed. hook is the user record
 // of the read token, which determines the room. longPoll checks the token again after each read, and returns early if
 // the server is shutting down.
-func (wh *Handler) longPoll(x *Exchange, secretHash string, hook bus.User, q readQuery) Response {
+func (wh *Handler) longPoll(x *Exchange, secretHash string, hook record.User, q readQuery) Response {
 	ctx := x.Request.Context()
 	room := hook.Hook.Room
 	for deadline := time.Now().Add(q.wait); ; {

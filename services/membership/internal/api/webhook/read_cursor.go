@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/services/membership/internal/rooms/recorder"
 )
 
@@ -43,7 +44,7 @@ func (r readResult) conflictText(room bus.RoomID) string {
 // It then checks whether the room was restored from a backup, which can invalidate the cursor. Checking after the read
 // ensures that no restore is missed. isFinal means that the result will be sent even if it is empty. Without it, an
 // empty result makes the caller wait and try again.
-func (wh *Handler) readPage(ctx context.Context, tokenUser bus.User, q readQuery, isFinal bool) (out readResult, err error) {
+func (wh *Handler) readPage(ctx context.Context, tokenUser record.User, q readQuery, isFinal bool) (out readResult, err error) {
 	room := tokenUser.Hook.Room
 	out.after = q.after
 	out.at = q.at
@@ -115,7 +116,7 @@ func (wh *Handler) rewindByTime(ctx context.Context, room bus.RoomID, r readResu
 // may predate the restore, and would then skip the new messages 101 to 120. So every cursor above 101 is rejected
 // until the reader has rewound, by reading once from 101 or earlier. This function stores that fact in the cluster when
 // it happens.
-func (wh *Handler) checkSequenceCursor(ctx context.Context, tokenUser bus.User, q readQuery) (resume uint64, err error) {
+func (wh *Handler) checkSequenceCursor(ctx context.Context, tokenUser record.User, q readQuery) (resume uint64, err error) {
 	room := tokenUser.Hook.Room
 	store := wh.store
 

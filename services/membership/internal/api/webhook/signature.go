@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // GitHub, Gitea, Forgejo and others sign their messages with a secret that they never send. The URL then contains only
@@ -26,7 +26,7 @@ type signedBody struct {
 
 // newSignedBody wraps a webhook's request body so that its HMAC signature can be verified after reading. It returns nil
 // if the request has no signature header or the hook has no valid signing secret.
-func newSignedBody(r *http.Request, h *bus.Hook, now time.Time) *signedBody {
+func newSignedBody(r *http.Request, h *record.Hook, now time.Time) *signedBody {
 	s := &signedBody{Closer: r.Body}
 	for _, name := range []string{"X-Hub-Signature-256", "X-Gitea-Signature", "X-Hub-Signature"} {
 		sum, err := hex.DecodeString(strings.TrimPrefix(r.Header.Get(name), "sha256="))

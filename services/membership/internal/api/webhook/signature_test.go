@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // A message is authenticated by the signature that GitHub or Gitea makes with a valid key of the hook,
@@ -19,7 +19,7 @@ import (
 func TestSignedBody(t *testing.T) {
 	now := time.Now()
 	old := now.Add(-time.Second)
-	h := &bus.Hook{Signed: true, Secrets: []bus.HookSecret{{Signing: "new"}, {Signing: "old", Until: &old}, {}}}
+	h := &record.Hook{Signed: true, Secrets: []record.HookSecret{{Signing: "new"}, {Signing: "old", Until: &old}, {}}}
 	sign := func(key, body string) string {
 		mac := hmac.New(sha256.New, []byte(key))
 		mac.Write([]byte(body))

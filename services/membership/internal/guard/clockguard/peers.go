@@ -11,7 +11,7 @@ import (
 	"slices"
 	"time"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/services/membership/internal/guard/nodeenv"
 )
 
@@ -113,7 +113,7 @@ func tlsIgnoringDates(host string, roots *x509.CertPool) *tls.Config {
 
 // loadUndatedRoots reads the CA certificates in a PEM file, and makes them valid at any time.
 func loadUndatedRoots(caFile string) (*x509.CertPool, error) {
-	text, err := bus.ReadCA(caFile)
+	text, err := userfile.ReadCA(caFile)
 	if err != nil {
 		return nil, err
 	}

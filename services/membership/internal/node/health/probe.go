@@ -6,9 +6,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/bus"
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -51,7 +51,7 @@ func (c *Checker) Run(ctx context.Context) {
 		}
 
 		if ok, _ := c.Ready(); ok {
-			pause = bus.UntilNextTick(began, probeInterval)
+			pause = tick.UntilNextTick(began, probeInterval)
 		}
 		select {
 		case <-ctx.Done():

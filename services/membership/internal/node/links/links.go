@@ -32,7 +32,7 @@ const (
 // Report is the last report of a node.
 type Report struct {
 	Node    string
-	Ahead   map[string]int64 // clock offsets in ms (see bus.NodeReport); omits peers not heard from recently
+	Ahead   map[string]int64 // clock offsets in ms (see protocol.NodeReport); omits peers not heard from recently
 	IsFresh bool             // the report arrived recently
 }
 

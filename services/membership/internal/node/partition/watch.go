@@ -12,9 +12,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/bus"
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -57,7 +57,7 @@ func Watch(ctx context.Context, cfg Config) {
 
 		select {
 		case <-ctx.Done():
-		case <-bus.NextTick(time.Now(), checkInterval):
+		case <-tick.NextTick(time.Now(), checkInterval):
 		}
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/internal/tick"
 	"unibus.internal/services/membership/internal/guard/storecheck"
 	"unibus.internal/services/membership/internal/node/reporting"
 	"unibus.internal/services/membership/internal/rooms/queues"
@@ -57,7 +59,7 @@ func (m *Manager) protectConsumers(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-bus.NextTick(began, reporting.CheckInterval):
+		case <-tick.NextTick(began, reporting.CheckInterval):
 		}
 	}
 }
@@ -98,9 +100,9 @@ func (m *Manager) damagedRooms(previous map[string]*damagedRoom) map[string]*dam
 	}
 
 	// Drop the streams that aren't rooms, and fill in the remaining fields.
-	maps.DeleteFunc(rooms, func(name string, _ *damagedRoom) bool { return !strings.HasPrefix(name, bus.RoomStream("")) })
+	maps.DeleteFunc(rooms, func(name string, _ *damagedRoom) bool { return !strings.HasPrefix(name, protocol.RoomStream("")) })
 	for name, room := range rooms {
-		room.Room = bus.RoomID(strings.TrimPrefix(name, bus.RoomStream("")))
+		room.Room = bus.RoomID(strings.TrimPrefix(name, protocol.RoomStream("")))
 		room.Node = m.cfg.Node
 
 		// A room is in the first group exactly if it has an entry in successors.

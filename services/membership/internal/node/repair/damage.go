@@ -8,7 +8,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/health/condition"
+	"unibus.internal/internal/tick"
 	"unibus.internal/services/membership/internal/guard/storecheck"
 	"unibus.internal/services/membership/internal/node/reporting"
 	"unibus.internal/services/membership/internal/node/suspect"
@@ -58,7 +60,7 @@ func storeWarnings(node string, report storecheck.Report) (warnings []bus.NodeFa
 			warnings = append(warnings, bus.NodeFault{
 				Code: condition.ConsumerSkipped,
 				What: fmt.Sprintf("in %s, %s", notice.Stream, notice.Skipped),
-				Next: bus.Command("unibusctl history %s", strings.TrimPrefix(notice.Stream, bus.RoomStream(""))),
+				Next: bus.Command("unibusctl history %s", strings.TrimPrefix(notice.Stream, protocol.RoomStream(""))),
 			})
 		}
 	}
@@ -264,7 +266,7 @@ func (m *Manager) watchStore(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-bus.NextTick(passBeganAt, interval):
+		case <-tick.NextTick(passBeganAt, interval):
 		}
 	}
 }

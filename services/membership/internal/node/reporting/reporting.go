@@ -5,7 +5,7 @@ package reporting
 import (
 	"time"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/services/membership/internal/rooms/traffic"
 )
 
@@ -32,4 +32,4 @@ const MinServingPeers = 2
 const ControlAccount = "CTRL"
 
 // StatsSubject returns the subject on which a node publishes its stats, its message counts and its copy progress.
-func StatsSubject(node string) string { return bus.NodeSubject(node) + ".measures" }
+func StatsSubject(node string) string { return protocol.NodeSubject(node) + ".measures" }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/jsapi"
 	"unibus.internal/internal/natsd/sys"
 )
@@ -89,7 +90,7 @@ func (s Stream) Key() string {
 
 // IsRoomStream reports whether one of unibus's own streams belongs to a durable room. Its other streams aren't
 // compared, because they reject messages when full, or change their limits only with the storage format level.
-func IsRoomStream(name string) bool { return strings.HasPrefix(name, bus.RoomStream("")) }
+func IsRoomStream(name string) bool { return strings.HasPrefix(name, protocol.RoomStream("")) }
 
 // shouldCompare reports whether s is a replicated room or application stream, whose counts the nodes compare.
 func (s Stream) shouldCompare() bool {

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/jsapi"
 )
 
@@ -160,7 +161,7 @@ func (g *Gateway) getMessage(ctx context.Context, user bus.UserKey, call *apiCal
 				Time    json.RawMessage `json:"time"`
 			} `json:"message"`
 		}
-		if err := g.callAPI(ctx, "STREAM.MSG.GET."+bus.RoomStream(call.room), call.get, &response); err != nil {
+		if err := g.callAPI(ctx, "STREAM.MSG.GET."+protocol.RoomStream(call.room), call.get, &response); err != nil {
 			return err
 		}
 		if g.isDeleted(call.room, response.Message.Seq) {
@@ -176,7 +177,7 @@ func (g *Gateway) getMessage(ctx context.Context, user bus.UserKey, call *apiCal
 	}
 
 	// A direct get returns the message itself, with its subject and sequence number in headers.
-	subject := "DIRECT.GET." + bus.RoomStream(call.room)
+	subject := "DIRECT.GET." + protocol.RoomStream(call.room)
 	msg, err := g.request(ctx, subject, call.get)
 	if err != nil {
 		return err

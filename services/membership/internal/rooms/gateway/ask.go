@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -92,12 +93,12 @@ func parseLiveRequest(senders *bus.Senders, m *nats.Msg) (t ticket, topic string
 		return t, "", false
 	}
 	requester, err := senders.Key(tokens[3])
-	if err != nil || !bus.IsOwnInbox(requester, m.Reply) {
+	if err != nil || !protocol.IsOwnInbox(requester, m.Reply) {
 		return t, "", false
 	}
 
-	t = ticket{room: bus.RoomID(tokens[2]), requester: requester, inbox: m.Reply, wantsErrors: m.Header.Get(bus.ErrorsHeader) == "true"}
-	t.oneEach = m.Header.Get(bus.OneEachHeader) == "true" // pass on only each responder's first response
+	t = ticket{room: bus.RoomID(tokens[2]), requester: requester, inbox: m.Reply, wantsErrors: m.Header.Get(protocol.ErrorsHeader) == "true"}
+	t.oneEach = m.Header.Get(protocol.OneEachHeader) == "true" // pass on only each responder's first response
 	return t, tokens[4], true
 }
 
@@ -204,10 +205,10 @@ func (g *Gateway) rejectRequest(t ticket, cause error) {
 
 	body, _ := json.Marshal(map[string]string{"code": string(code), "detail": cause.Error()})
 	header := nats.Header{
-		bus.RefusedHeader: {string(code)}, bus.ServiceErrorHeader: {cause.Error()}, bus.ServiceErrorCodeHeader: {strconv.Itoa(status)},
+		protocol.RefusedHeader: {string(code)}, protocol.ServiceErrorHeader: {cause.Error()}, protocol.ServiceErrorCodeHeader: {strconv.Itoa(status)},
 	}
 	if reason, _ := bus.ReasonOf(cause); reason != "" {
-		header.Set(bus.ReasonHeader, string(reason))
+		header.Set(protocol.ReasonHeader, string(reason))
 	}
 	_ = g.nc.PublishMsg(&nats.Msg{Subject: t.inbox, Data: body, Header: header})
 }
@@ -264,7 +265,7 @@ func (g *Gateway) relayResponse(m *nats.Msg) error {
 
 	send := func(header nats.Header, data []byte) error {
 		if hasResponderKey {
-			header = withHeader(header, bus.ResponderHeader, origin)
+			header = withHeader(header, protocol.ResponderHeader, origin)
 		}
 		return g.publishLive(&nats.Msg{Subject: request.inbox, Header: header, Data: data})
 	}
@@ -277,8 +278,8 @@ func (g *Gateway) relayResponse(m *nats.Msg) error {
 	// responder has already acted on the request.
 	if bus.CodeOf(err) == bus.Invalid {
 		_ = send(nats.Header{
-			bus.ServiceErrorHeader:     {"the response cannot be passed on: " + err.Error()},
-			bus.ServiceErrorCodeHeader: {strconv.Itoa(http.StatusBadGateway)},
+			protocol.ServiceErrorHeader:     {"the response cannot be passed on: " + err.Error()},
+			protocol.ServiceErrorCodeHeader: {strconv.Itoa(http.StatusBadGateway)},
 		}, nil)
 	}
 	return err

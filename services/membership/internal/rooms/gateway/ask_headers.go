@@ -6,6 +6,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // maxRelayedHeaderBytes limits the headers of a live request or response.
@@ -43,12 +44,12 @@ func relayedHeaders(in nats.Header) (out nats.Header, err error) {
 // make a server publish on any subject with the gateway's permissions. It also drops Status, Description and the
 // gateway's own headers, which clients trust. The comparison ignores case, as some clients do.
 func isRelayedHeader(name string) bool {
-	for _, allowed := range []string{bus.ServiceErrorHeader, bus.ServiceErrorCodeHeader} {
+	for _, allowed := range []string{protocol.ServiceErrorHeader, protocol.ServiceErrorCodeHeader} {
 		if strings.EqualFold(name, allowed) {
 			return true
 		}
 	}
-	for _, reserved := range []string{"Status", "Description", bus.ResponderHeader, bus.RefusedHeader, bus.ErrorsHeader, bus.OneEachHeader} {
+	for _, reserved := range []string{"Status", "Description", protocol.ResponderHeader, protocol.RefusedHeader, protocol.ErrorsHeader, protocol.OneEachHeader} {
 		if strings.EqualFold(name, reserved) {
 			return false
 		}

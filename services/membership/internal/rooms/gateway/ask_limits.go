@@ -47,7 +47,7 @@ func (l *volumeLimiter[K]) allow(key K, size int, now time.Time) bool {
 // maxRememberedResponses is how many answered requests are remembered for each responder.
 const maxRememberedResponses = 64
 
-// answeredRequests remembers the latest requests with bus.OneEachHeader that each responder has answered. Each responder
+// answeredRequests remembers the latest requests with protocol.OneEachHeader that each responder has answered. Each responder
 // has its own list, so none can push out the entries of another. Like volumeLimiter it never evicts keys. The zero value
 // is ready to use.
 type answeredRequests struct {

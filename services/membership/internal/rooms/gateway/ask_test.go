@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 func newRequesterKey(t testing.TB) bus.UserKey {
@@ -31,7 +32,7 @@ func TestTicketsCannotBeForgedOrKept(t *testing.T) {
 	start, user := time.Unix(1000, 0), newRequesterKey(t)
 	sealer := newTicketSealer(start)
 	longest := ticket{
-		room: bus.RoomID(strings.Repeat("r", 32)), requester: user, inbox: bus.InboxPrefix(user) + "." + strings.Repeat("x", 128),
+		room: bus.RoomID(strings.Repeat("r", 32)), requester: user, inbox: protocol.InboxPrefix(user) + "." + strings.Repeat("x", 128),
 		topic: strings.Repeat("t", 16*65), wantsErrors: true, oneEach: true, expires: start.Add(time.Minute),
 	}
 	token := sealer.seal(longest)
@@ -42,7 +43,7 @@ func TestTicketsCannotBeForgedOrKept(t *testing.T) {
 	if got.id = 0; !ok || got != longest {
 		t.Errorf("got %+v, %v", got, ok)
 	}
-	if _, ok := bus.ResponseSubject("ops", user, "reply.ops._answer.n1."+token); !ok || token == sealer.seal(longest) {
+	if _, ok := protocol.ResponseSubject("ops", user, "reply.ops._answer.n1."+token); !ok || token == sealer.seal(longest) {
 		t.Errorf("%s is no token of a subject, or is used twice", token)
 	}
 	if _, ok := sealer.open(token, start.Add(time.Minute)); ok {
@@ -106,7 +107,7 @@ func TestResponderCannotCrowdOutOthers(t *testing.T) {
 // on contain no reserved one, not even for a parser that trims spaces or ignores case.
 func FuzzLiveRequest(f *testing.F) {
 	user, now := newRequesterKey(f), time.Unix(1000, 0)
-	subject, inbox := "asking.n1.ops."+user.NKey()+".ping", bus.InboxPrefix(user)+".a.b"
+	subject, inbox := "asking.n1.ops."+user.NKey()+".ping", protocol.InboxPrefix(user)+".a.b"
 	for _, headers := range []string{
 		"X-Trace: a\r\nX-Trace: b", "Nats-Service-Error: no", "nats-trace-dest: room.x", " Unibus-Responder: U", "Unibus-Responder : U",
 		"A: b\rUnibus-Responder: U", "A: b\nStatus: 503", "Natſ-Trace-Dest: x", "A: " + strings.Repeat("x", 9000),

@@ -21,8 +21,8 @@ type ticket struct {
 	topic       string
 	requester   bus.UserKey
 	inbox       string // responders must not learn it: they could make the server send to it
-	wantsErrors bool   // see bus.ErrorsHeader
-	oneEach     bool   // see bus.OneEachHeader
+	wantsErrors bool   // see protocol.ErrorsHeader
+	oneEach     bool   // see protocol.OneEachHeader
 	expires     time.Time
 }
 

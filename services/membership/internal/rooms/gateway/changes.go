@@ -10,6 +10,7 @@ import (
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file decides when to fence a room, that is, to stop its consumers from delivering to users who have lost access.
@@ -235,7 +236,7 @@ func (g *Gateway) fenceBeforeExpiries(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-bus.NextTick(time.Now(), interval):
+		case <-tick.NextTick(time.Now(), interval):
 		}
 	}
 }
@@ -244,7 +245,7 @@ func (g *Gateway) fenceBeforeExpiries(ctx context.Context) {
 // It deletes those whose owner has lost access, and moves those whose owner has a new key. Only one node does the work.
 // It runs until ctx is canceled.
 func (g *Gateway) sweepConsumers(ctx context.Context) {
-	for stream.Pause(ctx, bus.UntilNextTick(time.Now(), sweepInterval)) == nil {
+	for stream.Pause(ctx, tick.UntilNextTick(time.Now(), sweepInterval)) == nil {
 		g.creations.prune(g.cfg.Now())
 
 		account, err := g.serverAccount(ctx)

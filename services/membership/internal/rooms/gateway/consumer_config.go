@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/services/membership/internal/rooms/queues"
 )
@@ -172,7 +173,7 @@ func checkFilters(c *consumerConfig, room bus.RoomID) error {
 		return badRequest("a consumer may have at most %d filters", maxFilters)
 	}
 
-	prefix := strings.TrimSuffix(bus.StoreSubscribe(room), ">")
+	prefix := strings.TrimSuffix(protocol.StoreSubscribe(room), ">")
 	for _, filter := range append(slices.Clip(c.FilterSubjects), c.FilterSubject) {
 		if filter != "" && filter != ">" && !strings.HasPrefix(filter, prefix) {
 			return badRequest("invalid filter: a filter begins with %s, as in %s*.TOPIC; the token after the room is the sender", prefix, prefix)

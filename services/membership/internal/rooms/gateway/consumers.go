@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/jsapi"
 )
 
@@ -84,7 +85,7 @@ func (g *Gateway) attemptCreation(ctx context.Context, user bus.UserKey, call *a
 	}
 
 	info := new(consumerInfo)
-	request := createRequest{Stream: bus.RoomStream(call.room), Config: config, Action: call.create.Action}
+	request := createRequest{Stream: protocol.RoomStream(call.room), Config: config, Action: call.create.Action}
 	err = g.callConsumer(ctx, "CREATE", call.room, name, request, info)
 	sent = sentCreation{outcome: outcomeOf(err), config: &config}
 	if err != nil {

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 )
 
 // The lowest role for each call is written by hand. Whoever has less is refused, and so is everybody who is not admitted.
@@ -85,14 +86,14 @@ func (r *records) put(key string, record any) access.Change {
 	return access.ChangeOf(key, r.revision)
 }
 
-func (r *records) putUser(u bus.User) access.Change { return r.put(u.Key.Hex(), u) }
+func (r *records) putUser(u record.User) access.Change { return r.put(u.Key.Hex(), u) }
 
 func (r *records) putRoom(id bus.RoomID, status bus.RoomStatus) access.Change {
 	return r.put(access.RoomKey(id), bus.Room{V: 1, ID: id, Creator: r.ann, Status: status, Durable: id == "ops"})
 }
 
 func (r *records) putMember(room bus.RoomID, user bus.UserKey, role bus.RoomRole, status bus.MembershipStatus) access.Change {
-	return r.put(access.MemberKey(room, user), bus.Membership{V: 1, Room: room, User: user, Role: role, Status: status})
+	return r.put(access.MemberKey(room, user), record.Membership{V: 1, Room: room, User: user, Role: role, Status: status})
 }
 
 // A room is fenced when somebody loses the right to read or to write in it, and when such a change is repeated.

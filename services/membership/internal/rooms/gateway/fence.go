@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/natsd/jsapi"
 	"unibus.internal/internal/natsd/stream"
@@ -243,7 +244,7 @@ func (g *Gateway) probeLeader(ctx context.Context, room bus.RoomID, name consume
 	// The first probe is short, because a leader that stops or steps down drops its queued pulls without a response.
 	for _, timeout := range []time.Duration{electionPollTimeout, fenceStepTimeout} {
 		probeCtx, cancel := context.WithTimeout(ctx, timeout)
-		_, err = g.request(probeCtx, pullPrefix+bus.RoomStream(room)+"."+name.String(), invalidPull)
+		_, err = g.request(probeCtx, pullPrefix+protocol.RoomStream(room)+"."+name.String(), invalidPull)
 		cancel()
 		switch {
 		case errors.Is(err, nats.ErrNoResponders):
@@ -339,7 +340,7 @@ func (g *Gateway) createSuccessor(ctx context.Context, room bus.RoomID, info *co
 		return nil
 	}
 
-	request := createRequest{Stream: bus.RoomStream(room), Config: info.configForSuccessor(successor), Action: "create"}
+	request := createRequest{Stream: protocol.RoomStream(room), Config: info.configForSuccessor(successor), Action: "create"}
 	err := g.callConsumer(ctx, "CREATE", room, successor, request, nil)
 	sent = sentCreation{outcome: outcomeOf(err), config: &request.Config}
 	if jsapi.HasErrCode(err, jsapi.CodeConsumerExists) {

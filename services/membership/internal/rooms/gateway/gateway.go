@@ -16,6 +16,7 @@ import (
 	"unibus.internal/internal/control/fence"
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // Config configures a Gateway.
@@ -153,7 +154,7 @@ func (g *Gateway) connect(ctx context.Context) bool {
 		select {
 		case <-ctx.Done():
 			return false
-		case <-bus.NextTick(time.Now(), time.Second):
+		case <-tick.NextTick(time.Now(), time.Second):
 		}
 	}
 }

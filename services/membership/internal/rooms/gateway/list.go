@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/bus/wire/wildcard"
 	"unibus.internal/internal/control/access"
 )
@@ -46,7 +47,7 @@ func (g *Gateway) listStreams(ctx context.Context, user bus.UserKey, call *apiCa
 
 	return listPage(call, "streams", rooms, func(room bus.RoomID) (any, error) {
 		if call.op == opStreamNames {
-			return bus.RoomStream(room), nil
+			return protocol.RoomStream(room), nil
 		}
 		info, err := g.streamInfo(ctx, room, streamInfoRequest{})
 		if isGone(err) || g.grantOf(user, room).Role == "" { // the caller may have been removed meanwhile
@@ -71,7 +72,7 @@ func roomsWithStreams(a *access.Access) (rooms []bus.RoomID) {
 
 // overlapsRoom reports whether a subject, which may have wildcards, matches any of those that a room's stream stores.
 func overlapsRoom(subject string, room bus.RoomID) bool {
-	return wildcard.Overlaps(subject, bus.StoreSubscribe(room))
+	return wildcard.Overlaps(subject, protocol.StoreSubscribe(room))
 }
 
 // listConsumers responds to CONSUMER.NAMES or CONSUMER.LIST. It lists user's own consumers, and the room's shared ones

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/jsapi"
 	"unibus.internal/services/membership/internal/rooms/queues"
 )
@@ -25,7 +26,7 @@ func (c *consumerConfig) setFilters(f queues.Filters) {
 
 // filtersWithoutRetries returns the filters of a consumer as its creator has set them. fullName is its name on the servers.
 func (c *consumerConfig) filtersWithoutRetries(fullName string) queues.Filters {
-	room, queue, isQueue := strings.Cut(fullName, "~"+bus.SharedConsumerPrefix)
+	room, queue, isQueue := strings.Cut(fullName, "~"+protocol.SharedConsumerPrefix)
 	if !isQueue {
 		return c.filters()
 	}
@@ -76,7 +77,7 @@ func (g *Gateway) completeQueueConfig(
 		return c, nil
 	}
 
-	c.setFilters(c.filters().WithRetries(room, strings.TrimPrefix(name.name, bus.SharedConsumerPrefix)))
+	c.setFilters(c.filters().WithRetries(room, strings.TrimPrefix(name.name, protocol.SharedConsumerPrefix)))
 
 	// Case 2.
 	if existing == nil && c.DeliverPolicy != "new" {
@@ -85,7 +86,7 @@ func (g *Gateway) completeQueueConfig(
 
 	// Cases 3 and 4 need the stream's current last sequence number.
 	var info jsapi.StreamInfo
-	if err := g.callAPI(ctx, "STREAM.INFO."+bus.RoomStream(room), nil, &info); err != nil {
+	if err := g.callAPI(ctx, "STREAM.INFO."+protocol.RoomStream(room), nil, &info); err != nil {
 		return c, err
 	}
 	if existing != nil {

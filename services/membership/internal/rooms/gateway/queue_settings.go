@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/jsapi"
 	"unibus.internal/services/membership/internal/rooms/queues"
 )
@@ -58,7 +59,7 @@ func notConnectedError() error {
 // configureQueue creates a queue or changes its settings, as an admin has requested. A queue is a JetStream consumer
 // that a room's members share. unchanged reports that it already had these settings.
 func (g *Gateway) configureQueue(ctx context.Context, change QueueChange) (unchanged bool, err error) {
-	name := resolveConsumer("", change.Room, bus.SharedConsumerPrefix+change.Name) // a shared consumer belongs to the room, so no user key is needed
+	name := resolveConsumer("", change.Room, protocol.SharedConsumerPrefix+change.Name) // a shared consumer belongs to the room, so no user key is needed
 
 	// Serialize the room's queue creations, so that parallel requests can't all pass the quota check.
 	unlock, err := g.creations.lockOwner(ctx, change.Room, name.owner)
@@ -111,7 +112,7 @@ func (g *Gateway) configureQueue(ctx context.Context, change QueueChange) (uncha
 	info := new(consumerInfo)
 
 	// The CREATE API handles updates too.
-	err = g.callConsumer(ctx, "CREATE", change.Room, name, createRequest{Stream: bus.RoomStream(change.Room), Config: config, Action: action}, info)
+	err = g.callConsumer(ctx, "CREATE", change.Room, name, createRequest{Stream: protocol.RoomStream(change.Room), Config: config, Action: action}, info)
 	sent = sentCreation{outcome: outcomeOf(err), config: &config}
 	if jsapi.HasErrCode(err, jsapi.CodeConsumerExists) {
 		return false, unavailable("it has just been created; try again")
@@ -142,7 +143,7 @@ func (g *Gateway) findOrAllowNewQueue(ctx context.Context, change QueueChange, n
 // requestedConfig returns the consumer configuration that a NATS client would send for this change. existing is nil for
 // a new queue.
 func (c QueueChange) requestedConfig(existing *consumerInfo) consumerConfig {
-	config := consumerConfig{Durable: bus.SharedConsumerPrefix + c.Name}
+	config := consumerConfig{Durable: protocol.SharedConsumerPrefix + c.Name}
 	if existing != nil {
 		config = existing.forClient().Config
 	} else if c.FromNow {

@@ -3,8 +3,8 @@ package gateway
 import (
 	"reflect"
 
-	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 )
 
 // maxRemembered limits the memberships in a repeatDetector. If a membership is forgotten, its next write is fenced
@@ -15,7 +15,7 @@ const maxRemembered = 10_000
 // need not cancel any pulls, because the fence for the first write has canceled them, or is still queued. Otherwise a
 // former member could make the queues elect a leader with each "room leave". The zero value is ready to use.
 type repeatDetector struct {
-	lastMembership map[access.Change]bus.Membership // by room and user, as of the last change
+	lastMembership map[access.Change]record.Membership // by room and user, as of the last change
 }
 
 // isRepeat reports whether change c merely rewrites a room membership with the status, role and topics that it already

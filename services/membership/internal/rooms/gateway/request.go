@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/jsapi"
 )
 
@@ -264,7 +265,7 @@ func (n consumerName) String() string { return n.owner + "~" + n.name }
 
 func (n consumerName) isShared() bool { return isSharedName(n.name) }
 
-func isSharedName(name string) bool { return strings.HasPrefix(name, bus.SharedConsumerPrefix) }
+func isSharedName(name string) bool { return strings.HasPrefix(name, protocol.SharedConsumerPrefix) }
 
 // resolveConsumer converts the consumer name that a client used into the server-side name. The owner is the room for a
 // shared consumer, and otherwise the user with the given nkey.
@@ -282,7 +283,7 @@ const inboxPrefix = "_INBOX_"
 const maxInboxSuffixLength = 128
 
 // inboxOwner returns the nkey of the user whose inbox contains subject, or "" if subject is not a valid inbox subject.
-// It applies the rules of bus.IsOwnInbox without allocating.
+// It applies the rules of protocol.IsOwnInbox without allocating.
 func inboxOwner(subject string) string {
 	rest, ok := strings.CutPrefix(subject, inboxPrefix)
 	nkey, rest, _ := strings.Cut(rest, ".")

@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access/accesstest"
 )
 
@@ -111,14 +112,14 @@ func FuzzRequest(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	inbox := bus.InboxPrefix(user) + ".a"
+	inbox := protocol.InboxPrefix(user) + ".a"
 	f.Add("CONSUMER.CREATE.ROOM_ops.mine", `{"config":{"deliver_subject":"`+inbox+`","filter_subjects":["store.ops.*.x"]}}`, inbox)
 	f.Add("CONSUMER.CREATE.ROOM_ops", `{"config":{"durable_name":"shared-x","Deliver_Subject":"room.x"},"action":"update"}`, inbox+".*")
 	f.Add("CONSUMER.MSG.NEXT.ROOM_ops.mine", `{"batch":3,"expires":5}`, inbox+"..b")
 	f.Add("DIRECT.GET.ROOM_ops.store.ops.>", "", "_INBOX_.a")
 	f.Add("shared-x.ack.n1.ROOM_ops.1.2.3.4.5", "-NAK", "")
 	f.Fuzz(func(t *testing.T, api, body, reply string) {
-		if got, want := inboxOwner(reply) == nkey, bus.IsOwnInbox(user, reply); got != want {
+		if got, want := inboxOwner(reply) == nkey, protocol.IsOwnInbox(user, reply); got != want {
 			t.Fatalf("%q is in the inbox: %v, want %v", reply, got, want)
 		}
 		checkNames := func(room bus.RoomID, consumer string) {
@@ -150,7 +151,7 @@ func FuzzRequest(f *testing.F) {
 			return
 		}
 		if config.Name != name.String() || (config.Durable != "" && config.Durable != config.Name) || config.Direct ||
-			(config.DeliverSubject != "" && (name.isShared() || !bus.IsOwnInbox(user, config.DeliverSubject))) {
+			(config.DeliverSubject != "" && (name.isShared() || !protocol.IsOwnInbox(user, config.DeliverSubject))) {
 			t.Fatalf("accepts %+v", config)
 		}
 	})

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // This file calls the JetStream API of the servers, under the gateway's key.
@@ -64,7 +65,7 @@ func (g *Gateway) callAPI(ctx context.Context, subject string, request, response
 
 // callConsumer is callAPI for a call about one consumer. verb follows "CONSUMER." in the subject.
 func (g *Gateway) callConsumer(ctx context.Context, verb string, room bus.RoomID, name consumerName, request, response any) error {
-	return g.callAPI(ctx, "CONSUMER."+verb+"."+bus.RoomStream(room)+"."+name.String(), request, response)
+	return g.callAPI(ctx, "CONSUMER."+verb+"."+protocol.RoomStream(room)+"."+name.String(), request, response)
 }
 
 type serverAccount struct {
@@ -90,7 +91,7 @@ func (g *Gateway) consumerNames(ctx context.Context, room bus.RoomID) (names []c
 			Total     int      `json:"total"`
 			Consumers []string `json:"consumers"`
 		}
-		if err := g.callAPI(ctx, "CONSUMER.NAMES."+bus.RoomStream(room), listRequest{Offset: offset}, &page); err != nil {
+		if err := g.callAPI(ctx, "CONSUMER.NAMES."+protocol.RoomStream(room), listRequest{Offset: offset}, &page); err != nil {
 			return nil, err
 		}
 

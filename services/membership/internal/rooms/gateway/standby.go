@@ -8,8 +8,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/bus"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file decides whose clients a gateway serves. Normally it serves those of its own node. A pull that goes through
@@ -62,7 +62,7 @@ func (g *Gateway) serveNodes(ctx context.Context) {
 	evictions := evictionSchedule{}
 	evicting := sync.WaitGroup{}
 	defer evicting.Wait()
-	heartbeatTick := bus.NextTick(time.Now(), heartbeatInterval)
+	heartbeatTick := tick.NextTick(time.Now(), heartbeatInterval)
 	isHeartbeatDue := true
 
 	for {
@@ -104,7 +104,7 @@ func (g *Gateway) serveNodes(ctx context.Context) {
 			return
 		case <-g.leaseCh: // the lease was gained or lost
 		case <-heartbeatTick:
-			heartbeatTick = bus.NextTick(time.Now(), heartbeatInterval)
+			heartbeatTick = tick.NextTick(time.Now(), heartbeatInterval)
 		case m := <-heartbeats:
 			isHeartbeatDue = false // don't answer a heartbeat with another
 			switch node := strings.TrimPrefix(m.Subject, heartbeatPrefix); {

@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -25,7 +26,7 @@ func (g *Gateway) streamInfo(ctx context.Context, room bus.RoomID, request strea
 		}
 	}
 
-	err = g.callAPI(ctx, "STREAM.INFO."+bus.RoomStream(room), request, &info)
+	err = g.callAPI(ctx, "STREAM.INFO."+protocol.RoomStream(room), request, &info)
 	if err != nil || request.SubjectsFilter == "" || len(info) <= maxSubjectBytes {
 		return info, err
 	}
@@ -38,7 +39,7 @@ func (g *Gateway) streamInfo(ctx context.Context, room bus.RoomID, request strea
 // The answer can't become outdated: a restore replaces only an empty stream, which has nothing to list.
 func (g *Gateway) hasDeletedToList(ctx context.Context, room bus.RoomID) (bool, error) {
 	var info jetstream.StreamInfo
-	if err := g.callAPI(ctx, "STREAM.INFO."+bus.RoomStream(room), streamInfoRequest{}, &info); err != nil {
+	if err := g.callAPI(ctx, "STREAM.INFO."+protocol.RoomStream(room), streamInfoRequest{}, &info); err != nil {
 		return false, err
 	}
 	if info.State.Msgs > 0 && stream.Skipped(info.Config).Last() > info.State.FirstSeq {

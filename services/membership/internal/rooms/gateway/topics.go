@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 )
 
@@ -47,7 +48,7 @@ func decideTopics(grant access.Grant, call *apiCall) error {
 	// Tell the caller which subjects they may use.
 	var subjects []string
 	for _, pattern := range grant.Topics.Readable(">") {
-		subjects = append(subjects, bus.StoreTopic(call.room, pattern))
+		subjects = append(subjects, protocol.StoreTopic(call.room, pattern))
 	}
 	if len(subjects) == 0 {
 		return forbidden("you do not have permission to read any topic in this room")

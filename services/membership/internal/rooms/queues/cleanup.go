@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/bus/wire/wildcard"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/services/membership/internal/rooms/recorder"
@@ -230,7 +231,7 @@ func (c *roomCleaner) runPass(ctx context.Context, room bus.Room) (isDone bool, 
 
 		// Read from the first candidate, asking for enough messages to reach the last. For the ranges 5-7 and 20-24,
 		// that is 20 messages from 5 on. The response may be shorter.
-		messages, err := c.api.readBatch(ctx, c.id, bus.StoreSubscribe(c.id), candidates[0].first, candidates[len(candidates)-1].last-candidates[0].first+1)
+		messages, err := c.api.readBatch(ctx, c.id, protocol.StoreSubscribe(c.id), candidates[0].first, candidates[len(candidates)-1].last-candidates[0].first+1)
 		if err != nil {
 			return false, err
 		}
@@ -343,7 +344,7 @@ func (c *roomCleaner) remove(ctx context.Context, messages []stream.Message) err
 func storedSize(m stream.Message) int64 {
 	size := len(m.Subject) + len(m.Data)
 	for name, values := range m.Header {
-		if bus.IsKeptHeader(name) || name == nats.MsgIdHdr { // count only stored headers, not those that a direct get adds
+		if protocol.IsKeptHeader(name) || name == nats.MsgIdHdr { // count only stored headers, not those that a direct get adds
 			size += len(name) + len(strings.Join(values, ""))
 		}
 	}

@@ -7,13 +7,14 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/bus/wire/wildcard"
 )
 
 // CheckConfig checks that a shared consumer's settings are valid for a work queue, and returns a bus.Invalid error if
 // not. consumer is the name that clients use, and filters are its filter subjects.
 func CheckConfig(room bus.RoomID, consumer string, filters []string, maxDeliver int) error {
-	name, err := bus.ParseQueueName(strings.TrimPrefix(consumer, bus.SharedConsumerPrefix))
+	name, err := bus.ParseQueueName(strings.TrimPrefix(consumer, protocol.SharedConsumerPrefix))
 	if err != nil {
 		return err
 	}
@@ -28,7 +29,7 @@ func CheckConfig(room bus.RoomID, consumer string, filters []string, maxDeliver 
 	// Dead letters (jobs that have failed permanently) are stored in the same room, so the queue must not receive them
 	// as jobs. A queue without a filter would receive everything.
 	filters = slices.DeleteFunc(slices.Clone(filters), func(f string) bool { return f == "" })
-	deadLetters := bus.StoreSubject(room, bus.SystemKey(), bus.DeadLetterTopics(name))
+	deadLetters := protocol.StoreSubject(room, bus.SystemKey(), bus.DeadLetterTopics(name))
 	if len(filters) == 0 || slices.ContainsFunc(filters, func(f string) bool { return wildcard.Overlaps(f, deadLetters) }) {
 		return bus.E(bus.Invalid, "a queue needs a topic that does not match its own dead letters (%s); for example, use the "+
 			"topic %s, whose filter subject is store.%s.*.%s", bus.DeadLetterTopics(name), name, room, name)

@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -225,7 +226,7 @@ func (s *Service) describeConsumer(ctx context.Context, api serverAPI, room bus.
 		summary.Handle = s.cfg.View.State().Person(user).Handle
 	}
 
-	info, err := api.infoOf(ctx, bus.RoomStream(room)+"."+fullName)
+	info, err := api.infoOf(ctx, protocol.RoomStream(room)+"."+fullName)
 	if err != nil {
 		summary.Silent = true
 		return summary
@@ -261,7 +262,7 @@ func (s *Service) DeleteConsumer(ctx context.Context, room bus.RoomID, user bus.
 
 			// guard checks the caller's permission again just before the write.
 			err = guard.run(func() error {
-				return api.call(ctx, "CONSUMER.DELETE."+bus.RoomStream(room)+"."+fullName, nil, new(struct{}))
+				return api.call(ctx, "CONSUMER.DELETE."+protocol.RoomStream(room)+"."+fullName, nil, new(struct{}))
 			})
 		}
 		return struct{}{}, err

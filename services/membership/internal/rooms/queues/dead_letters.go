@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/bus/wire/wildcard"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/services/membership/internal/rooms/recorder"
@@ -53,7 +54,7 @@ type termination struct {
 // to the server. It does not block. If forward is never called, the job is redelivered after its ack wait. consumer is the
 // name that clients use.
 func (s *Service) Terminate(room bus.RoomID, consumer string, seq, deliveries uint64, reason string, forward func()) {
-	id := queueID{room, strings.TrimPrefix(consumer, bus.SharedConsumerPrefix)}
+	id := queueID{room, strings.TrimPrefix(consumer, protocol.SharedConsumerPrefix)}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.terminating[room] == maxTerminationsPerRoom { // too many are waiting for this room, so the job will be redelivered
@@ -66,7 +67,7 @@ func (s *Service) Terminate(room bus.RoomID, consumer string, seq, deliveries ui
 	}
 }
 
-// terminationReason returns the value of bus.DeadLetterReasonHeader for the reason that a worker gave. The text is
+// terminationReason returns the value of protocol.DeadLetterReasonHeader for the reason that a worker gave. The text is
 // truncated, and reduced to printable ASCII.
 func terminationReason(text string) string {
 	text = strings.Map(func(c rune) rune {
@@ -310,7 +311,7 @@ func (s *Service) storeDeadLetter(ctx context.Context, api serverAPI, id queueID
 	}
 
 	// Try smaller versions of the dead letter while the room rejects it as invalid.
-	var result bus.Recorded
+	var result protocol.Recorded
 	for _, letter := range deadLetterVersions(id.name, job, f) {
 		if result = s.cfg.Publish(ctx, id.room, letter); result.Code != bus.Invalid {
 			break
@@ -341,14 +342,14 @@ func deadLetterVersions(queue string, job *storedMessage, f jobFailure) []record
 	m := job.decode()
 	original := originOf(room, m)
 	deadLetterHeaders := nats.Header{
-		bus.MessageIDHeader:            {messageID(queue, f.seq)},
-		bus.DeadLetterTopicHeader:      {original.topic},
-		bus.DeadLetterSenderHeader:     {original.sender.NKey()},
-		bus.DeadLetterDeliveriesHeader: {strconv.FormatUint(f.deliveries, 10)},
-		bus.DeadLetterReasonHeader:     {f.reason},
+		protocol.MessageIDHeader:            {messageID(queue, f.seq)},
+		protocol.DeadLetterTopicHeader:      {original.topic},
+		protocol.DeadLetterSenderHeader:     {original.sender.NKey()},
+		protocol.DeadLetterDeliveriesHeader: {strconv.FormatUint(f.deliveries, 10)},
+		protocol.DeadLetterReasonHeader:     {f.reason},
 	}
 	if original.jobSeq != job.Seq { // the failed message was itself a retry
-		deadLetterHeaders.Set(bus.DeadLetterSeqHeader, strconv.FormatUint(original.jobSeq, 10))
+		deadLetterHeaders.Set(protocol.DeadLetterSeqHeader, strconv.FormatUint(original.jobSeq, 10))
 	}
 
 	newLetter := func(data []byte, header nats.Header) recorder.Message {
@@ -362,8 +363,8 @@ func deadLetterVersions(queue string, job *storedMessage, f jobFailure) []record
 
 	return []recorder.Message{
 		newLetter(job.Data, jobHeaders(m.Header)),
-		newLetter(job.Data, nats.Header{bus.DeadLetterOmittedHeader: {"headers"}}),
-		newLetter(nil, nats.Header{bus.DeadLetterOmittedHeader: {"payload"}}),
+		newLetter(job.Data, nats.Header{protocol.DeadLetterOmittedHeader: {"headers"}}),
+		newLetter(nil, nats.Header{protocol.DeadLetterOmittedHeader: {"payload"}}),
 	}
 }
 
@@ -379,9 +380,9 @@ func jobHeaders(stored nats.Header) nats.Header {
 	header := nats.Header{}
 	maps.Copy(header, stored)
 	maps.DeleteFunc(header, func(name string, _ []string) bool {
-		isOfPublication := name == bus.OrderHeader || name == bus.MessageIDHeader || name == bus.HeaderPrefix+"Request"
+		isOfPublication := name == protocol.OrderHeader || name == protocol.MessageIDHeader || name == bus.HeaderPrefix+"Request"
 		isOfDeadLetter := strings.HasPrefix(strings.ToLower(name), "unibus-dead-")
-		return !bus.IsKeptHeader(name) || isOfPublication || isOfDeadLetter
+		return !protocol.IsKeptHeader(name) || isOfPublication || isOfDeadLetter
 	})
 	return header
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // This file finds jobs that the retention of a room has removed. The server skips them silently, so two samples of the queue
@@ -239,9 +240,9 @@ func (s *Service) recordLoss(ctx context.Context, api serverAPI, q *queue) {
 		if config.Metadata == nil {
 			config.Metadata = map[string]string{}
 		}
-		earlier, _ := strconv.ParseUint(config.Metadata[bus.QueueLostJobsKey], 10, 63) // absent at first
-		config.Metadata[bus.QueueLostJobsKey] = strconv.FormatUint(earlier+q.lost, 10)
-		config.Metadata[bus.QueueLostAtKey] = s.cfg.Now().UTC().Format(time.RFC3339)
+		earlier, _ := strconv.ParseUint(config.Metadata[protocol.QueueLostJobsKey], 10, 63) // absent at first
+		config.Metadata[protocol.QueueLostJobsKey] = strconv.FormatUint(earlier+q.lost, 10)
+		config.Metadata[protocol.QueueLostAtKey] = s.cfg.Now().UTC().Format(time.RFC3339)
 		err = api.update(ctx, q.queueID, config)
 	}
 	if err != nil {

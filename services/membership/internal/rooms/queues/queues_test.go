@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // A queue is refused if it could receive its own dead letters, or has a delivery limit of 1.
@@ -47,7 +48,7 @@ func TestNeedsDeadLetter(t *testing.T) {
 		{storedMessage{Subject: "store.r.UALICE.jobs", Seq: 7}, false},
 		{storedMessage{Subject: "store.r.UALICE.text", Seq: 6}, false},
 		{storedMessage{Subject: "store.r.UALICE.unibus.dead.other.1", Seq: 6}, true},
-		{storedMessage{Subject: bus.StoreSubject("r", bus.SystemKey(), "unibus.dead.other.1"), Seq: 6}, false},
+		{storedMessage{Subject: protocol.StoreSubject("r", bus.SystemKey(), "unibus.dead.other.1"), Seq: 6}, false},
 	} {
 		if got := needsDeadLetter(room, filters, &c.job); got != c.want {
 			t.Errorf("%s at %d: got %t", c.job.Subject, c.job.Seq, got)
@@ -58,14 +59,14 @@ func TestNeedsDeadLetter(t *testing.T) {
 // The sender of a job cannot choose the headers by which its dead letter is identified, ordered or explained.
 func TestDeadLetterHeaders(t *testing.T) {
 	job := &storedMessage{
-		Subject: bus.StoreSubject("r", bus.SystemKey(), "jobs"), Seq: 9,
+		Subject: protocol.StoreSubject("r", bus.SystemKey(), "jobs"), Seq: 9,
 		Header: []byte("NATS/1.0\r\nNats-Msg-Id: x\r\nUnibus-Msg-Id: x\r\nUnibus-Order: s 1 1\r\nUnibus-DEAD-Omitted: payload\r\n" +
 			"Unibus-Tenant: 7\r\ntraceparent: 00\r\n\r\n"),
 	}
 	letter := deadLetterVersions(strings.Repeat("q", 57), job, jobFailure{1 << 62, 3, terminationReason("a\r\nb: é")})[0]
-	if _, err := bus.ParseMessageID(letter.Header.Get(bus.MessageIDHeader)); err != nil || len(letter.Header) != 7 ||
-		letter.Header.Get(bus.MessageIDHeader) == "x" || letter.Header.Get("Unibus-Tenant") != "7" || letter.Header.Get("traceparent") != "00" ||
-		letter.Header.Get(bus.DeadLetterReasonHeader) != "terminated: a??b: ?" {
+	if _, err := bus.ParseMessageID(letter.Header.Get(protocol.MessageIDHeader)); err != nil || len(letter.Header) != 7 ||
+		letter.Header.Get(protocol.MessageIDHeader) == "x" || letter.Header.Get("Unibus-Tenant") != "7" || letter.Header.Get("traceparent") != "00" ||
+		letter.Header.Get(protocol.DeadLetterReasonHeader) != "terminated: a??b: ?" {
 		t.Errorf("the headers are %v: %v", letter.Header, err)
 	}
 	if _, err := bus.ParseTopic(letter.Topic); err != nil {

@@ -11,7 +11,9 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/bus/wire/wildcard"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -59,8 +61,8 @@ func TestJudgeRetry(t *testing.T) {
 		"without its payload": {1, "payload", bus.Active, "its payload was too large for a dead letter|"},
 		"a deleted job":       {7, "", bus.Active, "somebody has deleted it|"},
 	} {
-		l := deadLetter{stream.Message{Header: nats.Header{bus.DeadLetterOmittedHeader: {c.omitted}}}, origin{jobSeq: c.seq}, 9}
-		if refusal, doubt := checkRetry(room, l, bus.User{Handle: "ann", Status: c.status}); refusal+"|"+doubt != c.want {
+		l := deadLetter{stream.Message{Header: nats.Header{protocol.DeadLetterOmittedHeader: {c.omitted}}}, origin{jobSeq: c.seq}, 9}
+		if refusal, doubt := checkRetry(room, l, record.User{Handle: "ann", Status: c.status}); refusal+"|"+doubt != c.want {
 			t.Errorf("%s: got %q and %q", name, refusal, doubt)
 		}
 	}
@@ -69,9 +71,9 @@ func TestJudgeRetry(t *testing.T) {
 // A member's job cannot claim another origin, and a retry that fails again keeps its own.
 func TestOriginOf(t *testing.T) {
 	ann, bob := userKey(1), userKey(2)
-	header := nats.Header{bus.DeadLetterSeqHeader: {"3"}, bus.DeadLetterTopicHeader: {"mail"}, bus.DeadLetterSenderHeader: {ann.NKey()}}
+	header := nats.Header{protocol.DeadLetterSeqHeader: {"3"}, protocol.DeadLetterTopicHeader: {"mail"}, protocol.DeadLetterSenderHeader: {ann.NKey()}}
 	for sender, want := range map[bus.UserKey]origin{bus.SystemKey(): {3, "mail", ann}, bob: {9, "unibus.retry.jobs.5", bob}} {
-		m := stream.Message{Subject: bus.StoreSubject("r", sender, "unibus.retry.jobs.5"), Sequence: 9, Header: header}
+		m := stream.Message{Subject: protocol.StoreSubject("r", sender, "unibus.retry.jobs.5"), Sequence: 9, Header: header}
 		if got := originOf("r", m); got != want {
 			t.Errorf("got %+v, want %+v", got, want)
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -118,7 +119,7 @@ func signal(c chan struct{}) {
 // HandleAck takes note of an ack other than +TERM that a writer sends to a queue. It does not block. consumer is the name that
 // clients use.
 func (s *Service) HandleAck(room bus.RoomID, consumer string, seq uint64, body []byte) {
-	s.report(queueID{room, strings.TrimPrefix(consumer, bus.SharedConsumerPrefix)}, parseAck(seq, body))
+	s.report(queueID{room, strings.TrimPrefix(consumer, protocol.SharedConsumerPrefix)}, parseAck(seq, body))
 }
 
 // parseAck converts the body of a JetStream ack for job seq to a report. Anything other than an ack or a nak means that

@@ -11,8 +11,10 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/bus/wire/wildcard"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/services/membership/internal/rooms/recorder"
 )
@@ -101,10 +103,10 @@ func (s *Service) DeadLetters(ctx context.Context, room bus.RoomID, name string,
 				return false, nil
 			}
 
-			deliveries, _ := strconv.Atoi(letter.Header.Get(bus.DeadLetterDeliveriesHeader)) // the nodes have written it
+			deliveries, _ := strconv.Atoi(letter.Header.Get(protocol.DeadLetterDeliveriesHeader)) // the nodes have written it
 			list.DeadLetters = append(list.DeadLetters, bus.DeadLetter{
 				JobInfo: s.describe(letter.origin, letter.Message), Deliveries: deliveries,
-				Reason: letter.Header.Get(bus.DeadLetterReasonHeader), Omitted: letter.Header.Get(bus.DeadLetterOmittedHeader),
+				Reason: letter.Header.Get(protocol.DeadLetterReasonHeader), Omitted: letter.Header.Get(protocol.DeadLetterOmittedHeader),
 			})
 			return true, nil
 		})
@@ -119,8 +121,8 @@ func (s *Service) DeadLetters(ctx context.Context, room bus.RoomID, name string,
 //
 // sender is the user who sent the job, or zero if there is no such user. If the user has a new key, the caller passes
 // the new key's record, unless the old key was revoked before it was replaced.
-func checkRetry(room bus.Room, letter deadLetter, sender bus.User) (rejection, warning string) {
-	omitted := letter.Header.Get(bus.DeadLetterOmittedHeader) // the part of the job that didn't fit into the dead letter
+func checkRetry(room bus.Room, letter deadLetter, sender record.User) (rejection, warning string) {
+	omitted := letter.Header.Get(protocol.DeadLetterOmittedHeader) // the part of the job that didn't fit into the dead letter
 	switch {
 	case omitted == "payload":
 		return "its payload was too large for a dead letter", ""
@@ -250,7 +252,7 @@ func (r *deadLetterRequest) checkOtherQueues(ctx context.Context, api serverAPI)
 		}
 		if other != r.id && matchesAny(filtersOf(info.Config), retryFilter(r.id.room, r.id.name)) {
 			return bus.E(bus.Conflict, "queue %s would run the retries of queue %s too, because its topics match %s",
-				other.name, r.id.name, bus.RetryTopics(r.id.name)).WithHint("unibusctl queue set %s %s --topic TOPIC", r.id.room, other.name)
+				other.name, r.id.name, protocol.RetryTopics(r.id.name)).WithHint("unibusctl queue set %s %s --topic TOPIC", r.id.room, other.name)
 		}
 	}
 	return nil
@@ -274,7 +276,7 @@ func (r *deadLetterRequest) addRetryFilter(ctx context.Context, api serverAPI, i
 	config.Metadata = updated.Metadata
 	if !slices.Contains(config.FilterSubjects, filter) {
 		return bus.E(bus.Conflict, "cannot retry jobs in queue %s, because its topics "+
-			"partly overlap the retry topics %s", r.id.name, bus.RetryTopics(r.id.name)).
+			"partly overlap the retry topics %s", r.id.name, protocol.RetryTopics(r.id.name)).
 			WithHint("unibusctl queue set %s %s --topic TOPIC", r.id.room, r.id.name)
 	}
 
@@ -355,12 +357,12 @@ func (r *deadLetterRequest) closingMessage(letter deadLetter) recorder.Message {
 	if r.kind == kindRetry {
 		m.Data = letter.Data
 		m.Header = jobHeaders(letter.Header)
-		m.Header.Set(bus.DeadLetterTopicHeader, letter.topic)
-		m.Header.Set(bus.DeadLetterSenderHeader, letter.sender.NKey())
-		m.Header.Set(bus.DeadLetterSeqHeader, strconv.FormatUint(letter.jobSeq, 10))
+		m.Header.Set(protocol.DeadLetterTopicHeader, letter.topic)
+		m.Header.Set(protocol.DeadLetterSenderHeader, letter.sender.NKey())
+		m.Header.Set(protocol.DeadLetterSeqHeader, strconv.FormatUint(letter.jobSeq, 10))
 	}
 
 	// A retry and a discard get the same ID, so that only one of two concurrent requests stores its message.
-	m.Header.Set(bus.MessageIDHeader, fmt.Sprint("closed:", letter.Sequence, ":", letter.At.UnixNano()))
+	m.Header.Set(protocol.MessageIDHeader, fmt.Sprint("closed:", letter.Sequence, ":", letter.At.UnixNano()))
 	return m
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -77,7 +78,7 @@ func (a serverAPI) consumerNames(ctx context.Context, room bus.RoomID) (names []
 			Total     int      `json:"total"`
 			Consumers []string `json:"consumers"`
 		}
-		err := a.call(ctx, "CONSUMER.NAMES."+bus.RoomStream(room), map[string]int{"offset": len(names)}, &page)
+		err := a.call(ctx, "CONSUMER.NAMES."+protocol.RoomStream(room), map[string]int{"offset": len(names)}, &page)
 		names = append(names, page.Consumers...)
 		if err != nil || len(page.Consumers) == 0 || len(names) >= page.Total {
 			return names, err
@@ -90,7 +91,7 @@ func (a serverAPI) queueIDs(ctx context.Context, room bus.RoomID) (ids []queueID
 	names, err := a.consumerNames(ctx, room)
 	slices.Sort(names)
 	for _, name := range names {
-		if id, ok := parseQueueID(bus.RoomStream(room), name); ok {
+		if id, ok := parseQueueID(protocol.RoomStream(room), name); ok {
 			ids = append(ids, id)
 		}
 	}
@@ -118,7 +119,7 @@ func (a serverAPI) infoOf(ctx context.Context, target string) (*jetstream.Consum
 }
 
 func (a serverAPI) streamInfo(ctx context.Context, room bus.RoomID) (info jetstream.StreamInfo, err error) {
-	err = a.call(ctx, "STREAM.INFO."+bus.RoomStream(room), nil, &info)
+	err = a.call(ctx, "STREAM.INFO."+protocol.RoomStream(room), nil, &info)
 	return info, err
 }
 
@@ -136,7 +137,7 @@ type subjectPage struct {
 }
 
 func (a serverAPI) subjectPage(ctx context.Context, room bus.RoomID, filter string, offset int) (page subjectPage, err error) {
-	err = a.call(ctx, "STREAM.INFO."+bus.RoomStream(room), map[string]any{"subjects_filter": filter, "offset": offset}, &page)
+	err = a.call(ctx, "STREAM.INFO."+protocol.RoomStream(room), map[string]any{"subjects_filter": filter, "offset": offset}, &page)
 	return page, err
 }
 
@@ -185,7 +186,7 @@ func (a serverAPI) getMessage(ctx context.Context, room bus.RoomID, q messageQue
 	var response struct {
 		Message *storedMessage `json:"message"`
 	}
-	err := a.call(ctx, "STREAM.MSG.GET."+bus.RoomStream(room), q, &response)
+	err := a.call(ctx, "STREAM.MSG.GET."+protocol.RoomStream(room), q, &response)
 	if errors.Is(err, jetstream.ErrMsgNotFound) {
 		return nil, nil
 	}
@@ -213,7 +214,7 @@ func (a serverAPI) readBatch(ctx context.Context, room bus.RoomID, filter string
 	requestCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	request := map[string]any{"seq": seq, "next_by_subj": filter, "batch": min(limit, maxReadMessages), "max_bytes": maxReadBytes}
-	if messages, _, err := stream.DirectGet(requestCtx, a.nc, bus.RoomStream(room), request); err == nil && len(messages) > 0 {
+	if messages, _, err := stream.DirectGet(requestCtx, a.nc, protocol.RoomStream(room), request); err == nil && len(messages) > 0 {
 		return messages, nil
 	}
 
@@ -272,7 +273,7 @@ func (a serverAPI) countJobs(ctx context.Context, room bus.RoomID, filters []str
 	var count int64
 	for filter, factor := range terms {
 		// Fetch the first match, whose header tells how many more follow it.
-		m, err := a.request(ctx, "DIRECT.GET."+bus.RoomStream(room), messageQuery{Seq: seq, Next: filter, Batch: 1})
+		m, err := a.request(ctx, "DIRECT.GET."+protocol.RoomStream(room), messageQuery{Seq: seq, Next: filter, Batch: 1})
 		if err != nil {
 			return 0, err
 		}

@@ -16,7 +16,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/tick"
 	"unibus.internal/services/membership/internal/rooms/recorder"
 )
 
@@ -44,7 +46,7 @@ type Config struct {
 	// IsPrimary reports whether this node is the one that runs the tasks that only one node in the cluster should run.
 	IsPrimary func() bool
 	// Publish stores a message in a room under the system's identity; see recorder.PublishSystem.
-	Publish func(context.Context, bus.RoomID, recorder.Message) bus.Recorded
+	Publish func(context.Context, bus.RoomID, recorder.Message) protocol.Recorded
 	// Remove deletes messages of a job room; see recorder.RemoveMessages.
 	Remove func(context.Context, bus.RoomID, []uint64) error
 }
@@ -78,17 +80,17 @@ type queueID struct {
 	name string
 }
 
-func (id queueID) stream() string { return bus.RoomStream(id.room) }
+func (id queueID) stream() string { return protocol.RoomStream(id.room) }
 
 // consumer returns the name that the queue has on the servers.
 func (id queueID) consumer() string {
-	return string(id.room) + "~" + bus.SharedConsumerPrefix + id.name
+	return string(id.room) + "~" + protocol.SharedConsumerPrefix + id.name
 }
 
 // parseQueueID returns the ID of the work queue with the given server-side stream and consumer names. It returns false
 // if the consumer is not a work queue.
 func parseQueueID(stream, consumer string) (queueID, bool) {
-	room, name, ok := strings.Cut(consumer, "~"+bus.SharedConsumerPrefix)
+	room, name, ok := strings.Cut(consumer, "~"+protocol.SharedConsumerPrefix)
 	id := queueID{bus.RoomID(room), name}
 	return id, ok && id.stream() == stream
 }
@@ -184,7 +186,7 @@ func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
 		case <-nextSweep:
 			began := time.Now()
 			s.sweep(ctx, api)
-			nextSweep = bus.NextTick(began, sweepInterval)
+			nextSweep = tick.NextTick(began, sweepInterval)
 		}
 	}
 }

@@ -8,13 +8,14 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // This file lists and deletes queues for admins. The gateway creates and changes them.
 
 // TopicFilter returns the filter subject that selects a topic of a room, from any sender.
 func TopicFilter(room bus.RoomID, topic string) string {
-	return strings.TrimSuffix(bus.StoreSubscribe(room), ">") + "*." + topic
+	return strings.TrimSuffix(protocol.StoreSubscribe(room), ">") + "*." + topic
 }
 
 func countUnfinished(info *jetstream.ConsumerInfo) uint64 {

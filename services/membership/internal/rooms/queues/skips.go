@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/services/membership/internal/guard/storecheck"
 )
@@ -91,7 +92,7 @@ var errDamagedLeader = errors.New("the damaged replica still leads")
 // and records the result in d. If the corrupt replica still leads the consumer, it instead asks that leader to step
 // down, and returns errDamagedLeader.
 func (s *Service) checkConsumer(ctx context.Context, api serverAPI, d *Damage, name string) error {
-	target := bus.RoomStream(d.Room) + "." + name
+	target := protocol.RoomStream(d.Room) + "." + name
 	info, err := api.infoOf(ctx, target)
 	if err != nil {
 		return err

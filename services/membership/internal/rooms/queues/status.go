@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -127,8 +128,8 @@ func (s *Service) statusOf(ctx context.Context, api serverAPI, id queueID, info 
 		AtMaxPending: info.NumPending > 0 && info.Config.MaxAckPending > 0 && info.NumAckPending >= info.Config.MaxAckPending,
 	}
 
-	status.LostJobs, _ = strconv.ParseUint(info.Config.Metadata[bus.QueueLostJobsKey], 10, 64) // absent if there are none
-	if at, err := time.Parse(time.RFC3339, info.Config.Metadata[bus.QueueLostAtKey]); err == nil {
+	status.LostJobs, _ = strconv.ParseUint(info.Config.Metadata[protocol.QueueLostJobsKey], 10, 64) // absent if there are none
+	if at, err := time.Parse(time.RFC3339, info.Config.Metadata[protocol.QueueLostAtKey]); err == nil {
 		status.LostAt = &at
 	}
 
@@ -259,7 +260,7 @@ func originOf(room bus.RoomID, m stream.Message) origin {
 // originInHeaders returns the original job of a dead letter or a retry, from its headers. The caller must have checked
 // that m is a system message. seq is the number at the end of m's topic.
 func originInHeaders(m stream.Message, seq uint64) origin {
-	first, _ := strconv.ParseUint(m.Header.Get(bus.DeadLetterSeqHeader), 10, 64) // absent if the job was never retried
-	sender, _ := bus.ParseUserKey(m.Header.Get(bus.DeadLetterSenderHeader))      // the nodes have written it
-	return origin{cmp.Or(first, seq), m.Header.Get(bus.DeadLetterTopicHeader), sender}
+	first, _ := strconv.ParseUint(m.Header.Get(protocol.DeadLetterSeqHeader), 10, 64) // absent if the job was never retried
+	sender, _ := bus.ParseUserKey(m.Header.Get(protocol.DeadLetterSenderHeader))      // the nodes have written it
+	return origin{cmp.Or(first, seq), m.Header.Get(protocol.DeadLetterTopicHeader), sender}
 }

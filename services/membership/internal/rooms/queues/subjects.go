@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/bus/wire/wildcard"
 )
 
@@ -24,7 +25,7 @@ func deadLetterTopic(queue string, seq uint64) string {
 
 // systemSubject returns the subject under which a room stores the nodes' messages with a topic.
 func systemSubject(room bus.RoomID, topic string) string {
-	return bus.StoreSubject(room, bus.SystemKey(), topic)
+	return protocol.StoreSubject(room, bus.SystemKey(), topic)
 }
 
 // parseSystemSubject parses the subject of a message that the nodes have stored about a failed job, such as a dead
@@ -46,7 +47,7 @@ func parseSystemSubject(room bus.RoomID, subject string) (kind, queue string, se
 
 // retryFilter returns the filter subject with which a queue takes its retries.
 func retryFilter(room bus.RoomID, queue string) string {
-	return systemSubject(room, bus.RetryTopics(queue))
+	return systemSubject(room, protocol.RetryTopics(queue))
 }
 
 func matchesAny(filters []string, subject string) bool {

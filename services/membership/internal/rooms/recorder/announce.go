@@ -7,6 +7,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 )
 
@@ -52,7 +53,7 @@ func publishAnnouncement(ctx context.Context, r *Recorder, state access.State, a
 	// A plain room has no history in which to look for the notice, so publish it only while it is recent.
 	if room, _, _ := state.Room(a.Room); !room.Durable {
 		if state.Now.Sub(a.At) < maxLiveAnnouncementAge {
-			if err := r.cfg.Conn.Publish(bus.RoomSubject(a.Room, bus.SystemKey(), a.Topic), []byte(a.Text)); err != nil {
+			if err := r.cfg.Conn.Publish(protocol.RoomSubject(a.Room, bus.SystemKey(), a.Topic), []byte(a.Text)); err != nil {
 				return false
 			}
 		}
@@ -66,7 +67,7 @@ func publishAnnouncement(ctx context.Context, r *Recorder, state access.State, a
 	}
 
 	// Set a message ID for deduplication, because another node may publish the notice at the same moment.
-	header := nats.Header{bus.MessageIDHeader: {a.Topic}}
+	header := nats.Header{protocol.MessageIDHeader: {a.Topic}}
 	result := r.Publish(ctx, a.Room, Message{
 		Sender: bus.SystemKey(), RateKey: bus.SystemKey(), Topic: a.Topic, Header: header,
 		Data: []byte(a.Text), fromSystem: true,

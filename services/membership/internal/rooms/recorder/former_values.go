@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/room/history"
 )
@@ -38,8 +39,8 @@ type formerValues struct {
 
 // withFormerValueCleanup wraps onResult so that, once v is stored, the values of the sender's earlier keys are queued
 // for removal. A duplicate stores nothing, so it replaces nothing.
-func (r *Recorder) withFormerValueCleanup(v stateValue, onResult func(bus.Recorded)) func(bus.Recorded) {
-	return func(result bus.Recorded) {
+func (r *Recorder) withFormerValueCleanup(v stateValue, onResult func(protocol.Recorded)) func(protocol.Recorded) {
+	return func(result protocol.Recorded) {
 		onResult(result)
 		if result.Seq != 0 && !result.Duplicate {
 			r.queueFormerValueCleanup(v)
@@ -95,7 +96,7 @@ func (r *Recorder) removePredecessors(ctx context.Context, v stateValue) error {
 	defer cancel()
 
 	for _, key := range formerKeys(r.cfg.View.State(), v.sender) {
-		old, err := r.lastBySubject(ctx, v.room, bus.StoreSubject(v.room, key, v.topic))
+		old, err := r.lastBySubject(ctx, v.room, protocol.StoreSubject(v.room, key, v.topic))
 		if err == nil && old != nil {
 			err = history.Remove(ctx, r.cfg.Conn, v.room, old.Sequence)
 		}

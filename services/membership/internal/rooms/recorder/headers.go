@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/bus/wire/wildcard"
 )
 
@@ -27,7 +28,7 @@ const serverHeaderPrefix = "nats-"
 
 // storedHeaders returns the headers with which a sender's message is written to a room's stream. in holds the headers
 // that the sender set. JetStream acts on headers, so only allowed ones are copied: unibus's own, those that
-// bus.IsKeptHeader accepts, and expected-sequence conditions.
+// protocol.IsKeptHeader accepts, and expected-sequence conditions.
 func storedHeaders(room bus.RoomID, sender bus.UserKey, in nats.Header) (nats.Header, error) {
 	out := nats.Header{}
 	var otherNames []string
@@ -48,7 +49,7 @@ func storedHeaders(room bus.RoomID, sender bus.UserKey, in nats.Header) (nats.He
 	var conditions nats.Header
 	for _, name := range otherNames {
 		switch {
-		case bus.IsKeptHeader(name):
+		case protocol.IsKeptHeader(name):
 			// Libraries add these headers automatically, so drop a malformed one instead of rejecting the message.
 			out[name] = in[name]
 			if bus.CheckHeaders(out) != nil {
@@ -80,7 +81,7 @@ func storedHeaders(room bus.RoomID, sender bus.UserKey, in nats.Header) (nats.He
 // messageID returns the deduplication ID that the sender set in the unibus header or in Nats-Msg-Id, or "" if there is
 // none.
 func messageID(in nats.Header) (string, error) {
-	if id := in.Get(bus.MessageIDHeader); id != "" {
+	if id := in.Get(protocol.MessageIDHeader); id != "" {
 		return bus.ParseMessageID(id)
 	}
 
@@ -105,7 +106,7 @@ func checkServerHeader(room bus.RoomID, name string, in nats.Header) (isConditio
 	case nats.MsgIdHdr:
 		return false, nil
 	case jetstream.ExpectedStreamHeader:
-		if value != bus.RoomStream(room) {
+		if value != protocol.RoomStream(room) {
 			return false, errWrongStream
 		}
 		return false, nil
@@ -129,7 +130,7 @@ func checkServerHeader(room bus.RoomID, name string, in nats.Header) (isConditio
 // isStoreFilter reports whether s is a valid subject filter over room's stored messages, of the form
 // store.<room>.<sender>.<topic> with optional wildcards.
 func isStoreFilter(room bus.RoomID, s string) bool {
-	rest, ok := strings.CutPrefix(s, strings.TrimSuffix(bus.StoreSubscribe(room), ">"))
+	rest, ok := strings.CutPrefix(s, strings.TrimSuffix(protocol.StoreSubscribe(room), ">"))
 	return ok && wildcard.IsValid(rest, wildcard.IsTopicToken) && strings.Count(rest, ".") < maxFilterTokens
 }
 
@@ -137,7 +138,7 @@ func isStoreFilter(room bus.RoomID, s string) bool {
 func publicHeaders(h nats.Header) []bus.MessageHeader {
 	out := []bus.MessageHeader{}
 	for name, values := range h {
-		if bus.IsKeptHeader(name) && len(values) > 0 {
+		if protocol.IsKeptHeader(name) && len(values) > 0 {
 			out = append(out, bus.MessageHeader{Name: name, Value: values[0]})
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 const (
@@ -96,7 +97,7 @@ func FuzzStoredHeaders(f *testing.F) {
 			return
 		}
 		for name, values := range got {
-			allowed := bus.IsKeptHeader(name) || name == expectSeq || name == expectTopic ||
+			allowed := protocol.IsKeptHeader(name) || name == expectSeq || name == expectTopic ||
 				(name == expectSubject && strings.HasPrefix(values[0], "store.ops.")) ||
 				(name == "Nats-Msg-Id" && strings.HasPrefix(values[0], sender.NKey()+":"))
 			if !allowed || len(values) != 1 || strings.ContainsAny(name+values[0], "\r\n") {
@@ -108,7 +109,7 @@ func FuzzStoredHeaders(f *testing.F) {
 
 // A response has the fields that the SDK reads, and those by which a stock client tells a rejection from a success.
 func TestStockAck(t *testing.T) {
-	for want, result := range map[string]bus.Recorded{
+	for want, result := range map[string]protocol.Recorded{
 		`{"seq":7,"duplicate":true,"stream":"ROOM_ops"}`: {Seq: 7, Duplicate: true},
 		`{"code":"invalid","detail":"x","stream":"ROOM_ops","error":{"code":400,"err_code":10003,"description":"x"}}`: {
 			Code: bus.Invalid, Detail: "x",

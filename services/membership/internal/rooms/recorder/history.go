@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/room/history"
@@ -166,7 +167,7 @@ func (r *Recorder) readPage(ctx context.Context, room bus.RoomID, after uint64, 
 		MaxBytes  int        `json:"max_bytes"`
 		Next      string     `json:"next_by_subj"`
 	}
-	req := directGetRequest{Seq: after + 1, Batch: min(limit, MaxMessages), MaxBytes: maxPageBytes, Next: bus.StoreSubscribe(room)}
+	req := directGetRequest{Seq: after + 1, Batch: min(limit, MaxMessages), MaxBytes: maxPageBytes, Next: protocol.StoreSubscribe(room)}
 	if !since.IsZero() {
 		req.Seq = 0
 		req.StartTime = &since
@@ -250,7 +251,7 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 	}
 
 	// Step 2: Ask the stream's leader where the stream begins and ends.
-	s, err := r.js.Stream(ctx, bus.RoomStream(room))
+	s, err := r.js.Stream(ctx, protocol.RoomStream(room))
 	readerCouldSkip := !isContiguous || (first > 1 && startsLate) // a late start doesn't count when reading from the very beginning, where old messages have normally expired
 	switch {
 	case err != nil && !readerCouldSkip:
@@ -279,7 +280,7 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 	// Step 4: Read the range again, this time from all replicas. The callback stops the read with errPageFull.
 	merged := []bus.StoredMessage{}
 	size := 0
-	err = replica.ReadRange(ctx, r.cfg.Conn, bus.RoomStream(room), first, last, func(m stream.Message) error {
+	err = replica.ReadRange(ctx, r.cfg.Conn, protocol.RoomStream(room), first, last, func(m stream.Message) error {
 		stored, err := r.toStoredMessage(room, m)
 		if err != nil {
 			return err
@@ -333,7 +334,7 @@ func (r *Recorder) lostBetween(
 
 	// Fetch the stream's state and the room's record again, because messages may have expired or been deleted during
 	// the read.
-	s, err := r.js.Stream(ctx, bus.RoomStream(room))
+	s, err := r.js.Stream(ctx, protocol.RoomStream(room))
 	if err != nil {
 		return nil, historyUnavailable(room, err)
 	}
@@ -356,7 +357,7 @@ func (r *Recorder) lostBetween(
 func (r *Recorder) streamInfo(ctx context.Context, room bus.RoomID) (*jetstream.StreamInfo, error) {
 	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
 	defer cancel()
-	s, err := r.js.Stream(ctx, bus.RoomStream(room))
+	s, err := r.js.Stream(ctx, protocol.RoomStream(room))
 	if err != nil {
 		return nil, historyUnavailable(room, err)
 	}

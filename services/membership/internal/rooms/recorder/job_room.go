@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // This file enforces the size limits of job rooms (rooms used as job queues), whose streams drop nothing. Package
@@ -79,7 +80,7 @@ func estimateJobSpace(measured, inFlight, size, limit int64) jobSpace {
 // checkJobSpace checks whether a message of size bytes fits into a job room, a room that keeps each message until its
 // job is finished. It returns the rejection for the sender, or nil if it fits. If the room is filling up, it also
 // requests the removal of finished jobs. The caller must hold mu.
-func (r *Recorder) checkJobSpace(room *room, m Message, size int64) *bus.Recorded {
+func (r *Recorder) checkJobSpace(room *room, m Message, size int64) *protocol.Recorded {
 	roomBytes := room.retention.WithDefaults().MaxBytes
 	maxJobSize := min(roomBytes/jobSizeDivisor, r.cfg.Conn.MaxPayload()-deadLetterOverhead)
 	if size > maxJobSize && !m.fromSystem {
@@ -106,7 +107,7 @@ func (r *Recorder) checkJobSpace(room *room, m Message, size int64) *bus.Recorde
 	return r.rejectFullJobRoom(room.id)
 }
 
-func (r *Recorder) rejectFullJobRoom(id bus.RoomID) *bus.Recorded {
+func (r *Recorder) rejectFullJobRoom(id bus.RoomID) *protocol.Recorded {
 	return r.reject("full", bus.Conflict, "the job room is full of unfinished jobs, dead letters or messages that no queue takes, "+
 		"which unibusctl history "+string(id)+" shows; an owner can clear them, or add space "+
 		"with: unibusctl room set "+string(id)+" --max-bytes SIZE")
@@ -118,8 +119,8 @@ func (r *Recorder) rejectFullJobRoom(id bus.RoomID) *bus.Recorded {
 func systemHeaders(in nats.Header) nats.Header {
 	out := nats.Header{}
 	maps.Copy(out, in)
-	maps.DeleteFunc(out, func(name string, _ []string) bool { return !bus.IsKeptHeader(name) })
-	if id := in.Get(bus.MessageIDHeader); id != "" {
+	maps.DeleteFunc(out, func(name string, _ []string) bool { return !protocol.IsKeptHeader(name) })
+	if id := in.Get(protocol.MessageIDHeader); id != "" {
 		out.Set(nats.MsgIdHdr, bus.SystemKey().NKey()+":"+id)
 	}
 	return out
@@ -159,7 +160,7 @@ func (r *Recorder) removeMessage(ctx context.Context, room bus.RoomID, seq uint6
 	defer cancel()
 
 	request := fmt.Appendf(nil, `{"seq":%d,"no_erase":true}`, seq)
-	reply, err := r.cfg.Conn.RequestWithContext(ctx, "$JS.API.STREAM.MSG.DELETE."+bus.RoomStream(room), request)
+	reply, err := r.cfg.Conn.RequestWithContext(ctx, "$JS.API.STREAM.MSG.DELETE."+protocol.RoomStream(room), request)
 	if err != nil {
 		return fmt.Errorf("remove message %d: %w", seq, err)
 	}

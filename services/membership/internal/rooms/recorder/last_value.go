@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -22,7 +23,7 @@ func (r *Recorder) Last(ctx context.Context, room bus.RoomID, topic string) (*bu
 	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
 	defer cancel()
 
-	m, err := r.lastBySubject(ctx, room, bus.StoreTopic(room, topic))
+	m, err := r.lastBySubject(ctx, room, protocol.StoreTopic(room, topic))
 	if err != nil {
 		return nil, historyUnavailable(room, err)
 	}
@@ -50,7 +51,7 @@ func (r *Recorder) getFromLeader(ctx context.Context, room bus.RoomID, query map
 	if err != nil {
 		return nil, err
 	}
-	reply, err := r.cfg.Conn.RequestWithContext(ctx, "$JS.API.STREAM.MSG.GET."+bus.RoomStream(room), request)
+	reply, err := r.cfg.Conn.RequestWithContext(ctx, "$JS.API.STREAM.MSG.GET."+protocol.RoomStream(room), request)
 	if err != nil {
 		return nil, err
 	}
@@ -100,7 +101,7 @@ func (r *Recorder) startOfNewest(ctx context.Context, room bus.RoomID, last uint
 	defer cancel()
 	for after := low; low < high; after = low + (high-low)/2 {
 		// Fetch one message, whose header tells how many more follow it.
-		request := map[string]any{"seq": after + 1, "batch": 1, "next_by_subj": bus.StoreSubscribe(room)}
+		request := map[string]any{"seq": after + 1, "batch": 1, "next_by_subj": protocol.StoreSubscribe(room)}
 		firstMatch, _, err := r.directGet(ctx, room, request)
 		if err != nil {
 			return 0, historyUnavailable(room, err)

@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/room/history"
 )
@@ -80,9 +81,9 @@ func (r *Recorder) selectMatchingOnLeader(
 		for i, filter := range filters {
 			// Fetch this filter's next match if we have none yet, or if the last round took it.
 			if isFirstRound || (nextMatch[i] != nil && nextMatch[i].Sequence <= after) {
-				query := map[string]any{"next_by_subj": bus.StoreTopic(room, filter), "seq": after + 1}
+				query := map[string]any{"next_by_subj": protocol.StoreTopic(room, filter), "seq": after + 1}
 				if isFirstRound && !since.IsZero() {
-					query = map[string]any{"next_by_subj": bus.StoreTopic(room, filter), "start_time": since}
+					query = map[string]any{"next_by_subj": protocol.StoreTopic(room, filter), "start_time": since}
 				}
 				var err error
 				if nextMatch[i], err = r.getFromLeader(ctx, room, query); err != nil {
@@ -226,7 +227,7 @@ func (r *Recorder) startOfNewestMatching(ctx context.Context, room bus.RoomID, f
 		// this filter can't improve on it. Each later probe is the midpoint, rounded up.
 		for probe, maxStart := start, last; start < maxStart; probe = maxStart - (maxStart-start)/2 {
 			// Count the matches after probe: fetch the first, whose header tells how many more follow it.
-			request := map[string]any{"seq": probe + 1, "batch": 1, "next_by_subj": bus.StoreTopic(room, filter)}
+			request := map[string]any{"seq": probe + 1, "batch": 1, "next_by_subj": protocol.StoreTopic(room, filter)}
 			firstMatch, _, err := r.directGet(ctx, room, request)
 			if err != nil {
 				return 0, historyUnavailable(room, err)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/health/condition"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/room/history"
@@ -49,7 +50,7 @@ func (r *Recorder) isStreamStillLost(room *room) bool {
 
 	ctx, cancel := context.WithTimeout(context.Background(), usageTimeout) //nolint:forbidigo // a message has no context
 	defer cancel()
-	s, err := r.js.Stream(ctx, bus.RoomStream(room.id))
+	s, err := r.js.Stream(ctx, protocol.RoomStream(room.id))
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -108,7 +109,7 @@ func (r *Recorder) setStreamLostLocked(room *room, lost bool) {
 
 func restoreHint(id bus.RoomID) string {
 	return bus.Command("unibusctl --direct restore FILE --merge; without a backup: unibusctl --direct cluster repair %s --empty",
-		bus.RoomStream(id))
+		protocol.RoomStream(id))
 }
 
 // detectSequenceReset records a stream reset if seq, the sequence just assigned to p, is not above the last sequence

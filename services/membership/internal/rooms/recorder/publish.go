@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -30,7 +31,7 @@ const publishRetryTimeout = 15 * time.Second
 // stream has no leader for a moment after a server dies, so it keeps trying for up to publishRetryTimeout. It gives up
 // early if this node loses its connection or its lease, or if the sender is rate limited. The message must have an ID,
 // or it could be stored twice.
-func (r *Recorder) PublishWithRetry(ctx context.Context, id bus.RoomID, m Message) bus.Recorded {
+func (r *Recorder) PublishWithRetry(ctx context.Context, id bus.RoomID, m Message) protocol.Recorded {
 	ctx, cancel := context.WithTimeout(ctx, publishRetryTimeout)
 	defer cancel()
 	for {
@@ -58,22 +59,22 @@ const (
 // Publish stores a message in a durable room and waits for the result. It is used for webhooks, whose senders wait over
 // HTTP. The message passes the same authorization and limits as one that a member publishes over NATS. The result's
 // code is bus.Unavailable if JetStream does not respond in time or if a retry may succeed.
-func (r *Recorder) Publish(ctx context.Context, id bus.RoomID, m Message) bus.Recorded {
+func (r *Recorder) Publish(ctx context.Context, id bus.RoomID, m Message) protocol.Recorded {
 	ctx, cancel := context.WithTimeout(ctx, publishTimeout)
 	defer cancel()
 
 	room := r.waitForRoom(ctx, id)
 	if room == nil {
-		return bus.Recorded{Code: bus.Unavailable, Detail: "this node cannot store messages for the room right now"}
+		return protocol.Recorded{Code: bus.Unavailable, Detail: "this node cannot store messages for the room right now"}
 	}
 
-	done := make(chan bus.Recorded, 1)
-	r.storeMessage(room, m, func(result bus.Recorded) { done <- result })
+	done := make(chan protocol.Recorded, 1)
+	r.storeMessage(room, m, func(result protocol.Recorded) { done <- result })
 	select {
 	case result := <-done:
 		return result
 	case <-ctx.Done():
-		return bus.Recorded{Code: bus.Unavailable, Detail: "timed out; the message may or may not be stored"}
+		return protocol.Recorded{Code: bus.Unavailable, Detail: "timed out; the message may or may not be stored"}
 	}
 }
 
@@ -82,12 +83,12 @@ func (r *Recorder) Publish(ctx context.Context, id bus.RoomID, m Message) bus.Re
 func (r *Recorder) LastMessage(
 	ctx context.Context, id bus.RoomID, sender bus.UserKey, topic string,
 ) (*jetstream.RawStreamMsg, error) {
-	s, err := r.js.Stream(ctx, bus.RoomStream(id))
+	s, err := r.js.Stream(ctx, protocol.RoomStream(id))
 	if err != nil {
 		return nil, historyUnavailable(id, err)
 	}
 
-	m, err := s.GetLastMsgForSubject(ctx, bus.StoreSubject(id, sender, topic))
+	m, err := s.GetLastMsgForSubject(ctx, protocol.StoreSubject(id, sender, topic))
 	switch {
 	case errors.Is(err, jetstream.ErrMsgNotFound):
 		return new(jetstream.RawStreamMsg), nil

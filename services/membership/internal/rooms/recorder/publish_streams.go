@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/line"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 )
 
@@ -260,7 +261,7 @@ type queuedMessage struct {
 	receivedAt time.Time
 }
 
-func (q *queuedMessage) sendAck(result bus.Recorded) {
+func (q *queuedMessage) sendAck(result protocol.Recorded) {
 	q.conn.acks.Add(1)
 	if !q.conn.out.Put(line.Ack{ID: q.id, Recorded: result}) {
 		q.conn.close() // the client is not reading its acks
@@ -320,7 +321,7 @@ func (s *PublishStreams) enqueue(q *queuedMessage, id bus.RoomID) {
 	switch {
 	case room == nil:
 		s.runThenFreeSlot(q, func() {
-			q.sendAck(bus.Recorded{Code: bus.Unavailable, Detail: "this node cannot take messages for the room on a publish stream now"})
+			q.sendAck(protocol.Recorded{Code: bus.Unavailable, Detail: "this node cannot take messages for the room on a publish stream now"})
 		})
 	case isQueueFull:
 		s.runThenFreeSlot(q, func() { q.sendAck(*r.rejectWithReason(reasonRateLimited, "quota", bus.Unavailable, roomOverloadText)) })

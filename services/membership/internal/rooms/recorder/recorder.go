@@ -14,10 +14,12 @@ import (
 	"golang.org/x/time/rate"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/health/condition"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/room/history"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -137,7 +139,7 @@ type room struct {
 type pendingMessage struct {
 	room          *room
 	release       func() // releases the hold that delays changes to the sender's access
-	onResult      func(bus.Recorded)
+	onResult      func(protocol.Recorded)
 	size          int   // see Message.size
 	storedSize    int64 // bytes in the stream; see storedSizeOf
 	senderShare   *senderUsage
@@ -196,7 +198,7 @@ func (r *Recorder) Run(ctx context.Context) {
 			r.PublishStreams.shutdown()
 			return
 		case <-r.cfg.Changed:
-		case <-bus.NextTick(began, syncInterval):
+		case <-tick.NextTick(began, syncInterval):
 		}
 	}
 }
@@ -246,7 +248,7 @@ func (r *Recorder) syncRooms(parent context.Context) {
 	for id, room := range r.rooms {
 		switch record, isActive := activeRooms[id]; {
 		// The subscription is right. If the room was being converted from plain to durable, that is now complete.
-		case isActive && room.sub.Queue == bus.RecorderQueue(record):
+		case isActive && room.sub.Queue == protocol.RecorderQueue(record):
 			room.convertingUntil = time.Time{}
 		// The subscription is in the wrong queue group, so drop it. recordAll subscribes again below. The group is a
 		// setting in the room's record. It can change through a restore.
@@ -412,7 +414,7 @@ func (r *Recorder) recordRoom(ctx context.Context, record bus.Room) bool {
 		record.ReservedQueue = true
 	}
 
-	sub, err := r.cfg.Conn.QueueSubscribe(bus.RoomSubscribe(id), bus.RecorderQueue(record), func(m *nats.Msg) { r.handleMsg(newRoom, m) })
+	sub, err := r.cfg.Conn.QueueSubscribe(protocol.RoomSubscribe(id), protocol.RecorderQueue(record), func(m *nats.Msg) { r.handleMsg(newRoom, m) })
 	if err == nil {
 		err = sub.SetPendingLimits(maxQueuedMsgs, maxQueuedBytes)
 	}

@@ -9,7 +9,9 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/hook"
 )
 
@@ -75,18 +77,18 @@ func (w *SilenceWatcher) Check(ctx context.Context) {
 	w.hooks = watched
 }
 
-func silenceDeadline(u bus.User, lastMessageAt time.Time) time.Time {
+func silenceDeadline(u record.User, lastMessageAt time.Time) time.Time {
 	return lastMessageAt.Add(time.Duration(u.Hook.ExpectSeconds) * time.Second)
 }
 
 // isSilent reports whether a hook is overdue. Nothing is expected from a revoked one.
-func isSilent(u bus.User, lastMessageAt, now time.Time) bool {
+func isSilent(u record.User, lastMessageAt, now time.Time) bool {
 	return u.Status != bus.Revoked && now.After(silenceDeadline(u, lastMessageAt))
 }
 
 // needsUpdate reports whether a new silence alert must be published for hook u. That is the case if the hook has fallen
 // silent or recovered since the last alert, or if a reminder is due.
-func (a silenceAlert) needsUpdate(u bus.User, lastMessageAt, now time.Time) bool {
+func (a silenceAlert) needsUpdate(u record.User, lastMessageAt, now time.Time) bool {
 	if !isSilent(u, lastMessageAt, now) {
 		return a.isFiring
 	}
@@ -95,7 +97,7 @@ func (a silenceAlert) needsUpdate(u bus.User, lastMessageAt, now time.Time) bool
 
 // checkHook publishes, repeats or resolves the silence alert for webhook u, which fires if the webhook hasn't posted
 // for longer than expected. It updates cached with what it reads from the room.
-func (w *SilenceWatcher) checkHook(ctx context.Context, u bus.User, cached *watchedHook, now time.Time) error {
+func (w *SilenceWatcher) checkHook(ctx context.Context, u record.User, cached *watchedHook, now time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, silenceCheckTimeout)
 	defer cancel()
 	r := w.Recorder
@@ -127,7 +129,7 @@ func (w *SilenceWatcher) checkHook(ctx context.Context, u bus.User, cached *watc
 		data, _, report := m.Encode()
 		result := r.Publish(ctx, u.Hook.Room, Message{
 			Sender: bus.SystemKey(), RateKey: bus.SystemKey(), Topic: topic, Data: data, fromSystem: true,
-			Header: nats.Header{bus.MessageIDHeader: {m.ID}, hook.AlertsHeader: {report}},
+			Header: nats.Header{protocol.MessageIDHeader: {m.ID}, hook.AlertsHeader: {report}},
 		})
 		if result.Seq == 0 {
 			return bus.E(bus.Unavailable, "cannot store the alert: %s", result.Detail)
@@ -140,7 +142,7 @@ func (w *SilenceWatcher) checkHook(ctx context.Context, u bus.User, cached *watc
 
 // newSilenceMessage builds the firing or resolved alert for hook u, given the previously published alert last. Every
 // node computes the same message ID, so duplicates are dropped.
-func newSilenceMessage(u bus.User, lastMessageAt time.Time, last silenceAlert, now time.Time) hook.Message {
+func newSilenceMessage(u record.User, lastMessageAt time.Time, last silenceAlert, now time.Time) hook.Message {
 	// Start with the resolved form, and change it below if the hook is silent or revoked.
 	name := string(u.Hook.Name)
 	status := "RESOLVED"

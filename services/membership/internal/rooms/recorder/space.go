@@ -8,6 +8,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/room/files"
 )
@@ -94,7 +95,7 @@ func evictsRetained(retention bus.Retention, usage roomUsage, size int64, now ti
 // room's usage and returns nil.
 //
 // The string passed to each reject call, such as "lost", is a label for the metrics.
-func (r *Recorder) checkLimits(room *room, m Message, size int64) *bus.Recorded {
+func (r *Recorder) checkLimits(room *room, m Message, size int64) *protocol.Recorded {
 	if r.isStreamStillLost(room) {
 		return r.reject("lost", bus.Conflict, streamLostText)
 	}
@@ -174,7 +175,7 @@ func (s *senderUsage) reserve(size int64, retention bus.Retention, now time.Time
 }
 
 // rejectTooLarge is like reject, for a message that wouldn't fit even if the room were empty.
-func (r *Recorder) rejectTooLarge(why, reason string, id bus.RoomID) *bus.Recorded {
+func (r *Recorder) rejectTooLarge(why, reason string, id bus.RoomID) *protocol.Recorded {
 	rejection := r.reject(why, bus.Conflict, withAddSpaceHint(reason, id))
 	rejection.TooLarge = true
 	return rejection
@@ -351,7 +352,7 @@ func (r *Recorder) refreshRoomUsage(room *room) {
 	ctx, cancel := context.WithTimeout(context.Background(), usageTimeout) //nolint:forbidigo // a message has no context
 	defer cancel()
 	requestedAt := r.cfg.Now()
-	s, err := r.js.Stream(ctx, bus.RoomStream(room.id))
+	s, err := r.js.Stream(ctx, protocol.RoomStream(room.id))
 
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/lease"
 )
 
@@ -127,7 +128,7 @@ func TestHeadersTakeSpace(t *testing.T) {
 	r.storeMessage(n, Message{
 		Sender: sender, RateKey: sender, Topic: "x", Header: nats.Header{"Unibus-Msg-Id": {"7"}},
 		Data: []byte("hi"),
-	}, func(bus.Recorded) {})
+	}, func(protocol.Recorded) {})
 	stored := "store.ops." + sender.NKey() + ".x" + "NATS/1.0\r\n" + "Unibus-Msg-Id: 7\r\n" + "Nats-Msg-Id: " + sender.NKey() + ":7\r\n" + "\r\n" + "hi"
 	if want := int64(len(stored) + 34); n.usage.bytesSince != want {
 		t.Errorf("a message takes %d bytes, want %d", n.usage.bytesSince, want)
@@ -146,7 +147,7 @@ func TestFailedPublishRefundsShare(t *testing.T) {
 	attempt := func() (token string) {
 		token, rejection := r.addPending(&pendingMessage{
 			room: n, release: r.cfg.View.Hold(sender),
-			onResult: func(bus.Recorded) {}, storedSize: 300, sentAt: r.cfg.Now(),
+			onResult: func(protocol.Recorded) {}, storedSize: 300, sentAt: r.cfg.Now(),
 		}, Message{RateKey: sender})
 		if rejection != nil {
 			t.Fatal(rejection)

@@ -6,6 +6,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -63,7 +64,7 @@ func fitsStateRoom(c valueChange, used, limit int64) bool {
 // How full the room may get depends on the kind of write. A new topic is rejected first, then a value that grows, and
 // last a write by a sender who uses little space. A value that doesn't grow always fits. Finding out the kind costs
 // requests, so this starts with the worst case, and asks only as long as the value doesn't fit.
-func (r *Recorder) checkStateSpace(room *room, sender bus.UserKey, value *nats.Msg) *bus.Recorded {
+func (r *Recorder) checkStateSpace(room *room, sender bus.UserKey, value *nats.Msg) *protocol.Recorded {
 	r.mu.Lock()
 	limit := room.retention.WithDefaults().MaxBytes
 	used := room.usage.bytes + room.usage.bytesSince // the last measured size, plus what this node has stored since
@@ -112,7 +113,7 @@ func (r *Recorder) senderUsesAtMost(ctx context.Context, room bus.RoomID, sender
 
 	// Fetch the sender's values, up to just over size bytes, and subtract each from the allowance. If more remain, the
 	// sender counts as too large.
-	request := map[string]any{"seq": 1, "batch": maxSmallSenderCount, "max_bytes": size + 1, "next_by_subj": bus.StoreSubject(room, sender, ">")}
+	request := map[string]any{"seq": 1, "batch": maxSmallSenderCount, "max_bytes": size + 1, "next_by_subj": protocol.StoreSubject(room, sender, ">")}
 	values, hasMore, err := r.directGet(ctx, room, request)
 	for _, m := range values {
 		size -= sizeInStream(m)
@@ -124,7 +125,7 @@ func sizeInStream(m stream.Message) int64 {
 	return storedSizeOf(&nats.Msg{Subject: m.Subject, Header: m.Header, Data: m.Data})
 }
 
-func (r *Recorder) rejectFullState(id bus.RoomID) *bus.Recorded {
+func (r *Recorder) rejectFullState(id bus.RoomID) *protocol.Recorded {
 	return r.reject("full", bus.Conflict,
 		"the state room is full; an owner can delete messages, or add space with: unibusctl room set "+string(id)+" --max-bytes SIZE")
 }

@@ -6,6 +6,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // The error codes of nats-server that a recorder reads or sends.
@@ -32,15 +33,15 @@ const subjectInFlightText = "another message of this topic is being stored; try 
 // standard NATS clients parse it as a JetStream publish ack. Error is set on a rejection, because some of those clients
 // would otherwise treat it as a success.
 type jetStreamPubAck struct {
-	bus.Recorded
+	protocol.Recorded
 	Stream string              `json:"stream"`
 	Error  *jetstream.APIError `json:"error,omitempty"`
 }
 
 // newPubAck converts the result of storing a message to a response that standard NATS clients understand. A rejection
 // gets the matching JetStream error.
-func newPubAck(room bus.RoomID, result bus.Recorded) jetStreamPubAck {
-	ack := jetStreamPubAck{Recorded: result, Stream: bus.RoomStream(room)}
+func newPubAck(room bus.RoomID, result protocol.Recorded) jetStreamPubAck {
+	ack := jetStreamPubAck{Recorded: result, Stream: protocol.RoomStream(room)}
 	if result.Seq != 0 { // the message was stored
 		return ack
 	}

@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/seal"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/natsd/stream"
@@ -31,7 +32,7 @@ func (r *Recorder) handleMsg(room *room, m *nats.Msg) {
 		queued, _, err := m.Sub.Pending()
 		return err == nil && queued > 1 // the number includes m
 	})
-	r.storeMessage(room, message, func(result bus.Recorded) { r.replyToSender(room.id, m.Reply, sender, result) })
+	r.storeMessage(room, message, func(result protocol.Recorded) { r.replyToSender(room.id, m.Reply, sender, result) })
 }
 
 // Message is a message to be stored in a durable room.
@@ -64,7 +65,7 @@ func canWrite(view *lease.View, state access.State, id bus.RoomID, m Message) bo
 // condition tells whether that subject has a message, so a limited member could otherwise probe the names of other topics.
 func mayUseCondition(state access.State, id bus.RoomID, m Message) bool {
 	subject := m.Header.Get(jetstream.ExpectedLastSubjSeqSubjHeader)
-	return subject == "" || subject == bus.StoreTopic(id, m.Topic) || subject == bus.StoreSubject(id, m.Sender, m.Topic) ||
+	return subject == "" || subject == protocol.StoreTopic(id, m.Topic) || subject == protocol.StoreSubject(id, m.Sender, m.Topic) ||
 		access.MayReadSubject(access.TopicsOf(state, id, m.Sender), id, subject)
 }
 
@@ -82,7 +83,7 @@ func (m Message) rateLimitCost() int {
 
 // storeMessage checks whether a message may be stored, and sends it to the room's stream. It calls onResult once
 // with the result, or never if the result stays unknown.
-func (r *Recorder) storeMessage(room *room, m Message, onResult func(bus.Recorded)) {
+func (r *Recorder) storeMessage(room *room, m Message, onResult func(protocol.Recorded)) {
 	// In a state room, a new value also replaces those that the sender stored under their earlier keys.
 	if room.isStateRoom {
 		onResult = r.withFormerValueCleanup(stateValue{room.id, m.Sender, m.Topic}, onResult)
@@ -94,7 +95,7 @@ func (r *Recorder) storeMessage(room *room, m Message, onResult func(bus.Recorde
 
 // publishToStream validates and authorizes a message and publishes it to the room's stream. It returns the rejection if
 // the message was not sent. Otherwise it returns nil, and onResult is called when JetStream's ack arrives.
-func (r *Recorder) publishToStream(room *room, m Message, onResult func(bus.Recorded)) (rejection *bus.Recorded) {
+func (r *Recorder) publishToStream(room *room, m Message, onResult func(protocol.Recorded)) (rejection *protocol.Recorded) {
 	if room.encrypted && !seal.IsMessage(m.Data) {
 		return r.reject("clear_text", bus.Invalid,
 			"the room is encrypted and only accepts encrypted messages: send it with unibusctl room pub or the Go SDK")
@@ -115,10 +116,10 @@ func (r *Recorder) publishToStream(room *room, m Message, onResult func(bus.Reco
 		return r.reject("malformed", bus.Invalid, err.Error())
 	}
 	if room.isStateRoom || isJobRoom { // subscribers would otherwise wait for a sender's messages that were removed
-		delete(header, bus.OrderHeader)
+		delete(header, protocol.OrderHeader)
 	}
 
-	out := &nats.Msg{Subject: bus.StoreSubject(room.id, m.Sender, m.Topic), Header: header, Data: m.Data}
+	out := &nats.Msg{Subject: protocol.StoreSubject(room.id, m.Sender, m.Topic), Header: header, Data: m.Data}
 	storedSize := storedSizeOf(out)
 	if rejection := r.checkLimits(room, m, storedSize); rejection != nil {
 		return rejection
@@ -180,13 +181,13 @@ func (r *Recorder) publishToStream(room *room, m Message, onResult func(bus.Reco
 }
 
 // reject counts a rejected message in the metrics under the label why, and returns the result to send to its sender.
-func (r *Recorder) reject(why string, code bus.Code, detail string) *bus.Recorded {
+func (r *Recorder) reject(why string, code bus.Code, detail string) *protocol.Recorded {
 	r.countRejection(why)
-	return &bus.Recorded{Code: code, Detail: detail}
+	return &protocol.Recorded{Code: code, Detail: detail}
 }
 
 // rejectWithReason is like reject, but also sets a machine-readable reason, for callers that act on it.
-func (r *Recorder) rejectWithReason(reason bus.ErrorReason, why string, code bus.Code, detail string) *bus.Recorded {
+func (r *Recorder) rejectWithReason(reason bus.ErrorReason, why string, code bus.Code, detail string) *protocol.Recorded {
 	result := r.reject(why, code, detail)
 	result.Reason = reason
 	return result
@@ -264,7 +265,7 @@ func (r *Recorder) hasCapacity(room *room, size int) bool {
 // addPending is the last check before a message is sent to JetStream. It registers the message as awaiting its ack, and
 // returns the token for the ack's reply subject. If a limit is exceeded, it returns the rejection for the sender
 // instead.
-func (r *Recorder) addPending(p *pendingMessage, m Message) (token string, rejection *bus.Recorded) {
+func (r *Recorder) addPending(p *pendingMessage, m Message) (token string, rejection *protocol.Recorded) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	room := p.room
@@ -388,7 +389,7 @@ func (r *Recorder) handlePubAck(m *nats.Msg) {
 		p.onResult(*r.rejectFullState(p.room.id))
 	case err == nil && ack.Error != nil && p.room.isJobRoom.Load() && stream.IsFull(ack.Error):
 		p.onResult(*r.rejectFullJobRoom(p.room.id))
-	case err != nil || ack.Error != nil || ack.Stream != bus.RoomStream(p.room.id) || ack.Seq == 0:
+	case err != nil || ack.Error != nil || ack.Stream != protocol.RoomStream(p.room.id) || ack.Seq == 0:
 		r.refundShare(p)
 		if ack.Error == nil || !stream.IsDuplicateInFlight(ack.Error) { // a duplicate in flight is only a retry to a slow stream
 			r.cfg.Log.Warn("a message is not stored", "room", p.room.id, "answer", string(m.Data[:min(len(m.Data), 200)]))
@@ -406,7 +407,7 @@ func (r *Recorder) handlePubAck(m *nats.Msg) {
 		r.mu.Lock()
 		leader := p.room.usage.leader
 		r.mu.Unlock()
-		p.onResult(bus.Recorded{Seq: ack.Seq, Duplicate: ack.Duplicate, Leader: leader})
+		p.onResult(protocol.Recorded{Seq: ack.Seq, Duplicate: ack.Duplicate, Leader: leader})
 
 		// Track the room's newest sequence number, and schedule its announcement to subscribers.
 		r.mu.Lock()
@@ -426,8 +427,8 @@ func (r *Recorder) handlePubAck(m *nats.Msg) {
 // replyToSender sends the result to the sender's own inbox. It ignores every other reply
 // subject, because a sender could use one to make this service publish in its own
 // name.
-func (r *Recorder) replyToSender(id bus.RoomID, reply string, sender bus.UserKey, result bus.Recorded) {
-	if reply == "" || !bus.IsOwnInbox(sender, reply) {
+func (r *Recorder) replyToSender(id bus.RoomID, reply string, sender bus.UserKey, result protocol.Recorded) {
+	if reply == "" || !protocol.IsOwnInbox(sender, reply) {
 		return
 	}
 	if err := r.publishJSON(reply, newPubAck(id, result)); err != nil {

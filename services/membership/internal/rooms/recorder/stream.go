@@ -5,6 +5,7 @@ import (
 	"math"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/room/history"
 )
 
@@ -49,7 +50,7 @@ func (r *Recorder) Erase(ctx context.Context, room bus.RoomID, seq uint64) (away
 
 // NotifyHidden tells a room's subscribers that the message with sequence seq was deleted, so that they stop showing it.
 func (r *Recorder) NotifyHidden(room bus.RoomID, seq uint64) {
-	if err := r.publishJSON(bus.StreamHeadSubject(room), bus.StreamHead{Seq: seq, Hidden: seq}); err != nil {
+	if err := r.publishJSON(protocol.StreamHeadSubject(room), protocol.StreamHead{Seq: seq, Hidden: seq}); err != nil {
 		r.cfg.Log.Warn("cannot notify members of a deleted message", "room", room, "seq", seq, "err", err)
 	}
 }

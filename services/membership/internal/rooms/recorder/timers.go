@@ -5,10 +5,11 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // headAnnounceDelays are the delays after a room's last recorded message at which this node announces that
-// message's sequence as a [bus.StreamHead]. If a leader dies after storing a message but before
+// message's sequence as a [protocol.StreamHead]. If a leader dies after storing a message but before
 // republishing it, the message never reaches the feed. Without the announcement, subscribers would
 // notice the gap only at the next message.
 var headAnnounceDelays = [...]time.Duration{200 * time.Millisecond, time.Second, 5 * time.Second, 20 * time.Second}
@@ -74,13 +75,13 @@ func (r *Recorder) expirePending(now time.Time) {
 // headAnnounceDelays after the message.
 func (r *Recorder) publishStreamHeads(now time.Time) {
 	r.mu.Lock()
-	due := map[bus.RoomID]bus.StreamHead{}
+	due := map[bus.RoomID]protocol.StreamHead{}
 	for id, room := range r.rooms {
 		if room.lastSeq == 0 || room.headsSent == len(headAnnounceDelays) || now.Before(room.nextHeadAt) {
 			continue
 		}
 
-		due[id] = bus.StreamHead{Seq: room.lastSeq}
+		due[id] = protocol.StreamHead{Seq: room.lastSeq}
 		room.headsSent++
 		if room.headsSent < len(headAnnounceDelays) {
 			room.nextHeadAt = now.Add(headAnnounceDelays[room.headsSent] - headAnnounceDelays[room.headsSent-1])
@@ -89,7 +90,7 @@ func (r *Recorder) publishStreamHeads(now time.Time) {
 	r.mu.Unlock()
 
 	for id, head := range due {
-		if err := r.publishJSON(bus.StreamHeadSubject(id), head); err != nil {
+		if err := r.publishJSON(protocol.StreamHeadSubject(id), head); err != nil {
 			r.cfg.Log.Debug("cannot announce a room's last sequence number", "room", id, "err", err)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // describe returns a sentence that says when subject expires or has expired.
@@ -29,7 +30,7 @@ func formatTimeLeft(d time.Duration) string {
 	return fmt.Sprintf("%d s", d/time.Second)
 }
 
-func describeToken(u bus.User, t bus.LoginToken) string {
+func describeToken(u record.User, t record.LoginToken) string {
 	name := t.ID
 	if t.Name != "" {
 		name += " (" + t.Name + ")"
@@ -42,7 +43,7 @@ func describeToken(u bus.User, t bus.LoginToken) string {
 
 // replaceTokenCommand returns the command that the operator should run next to replace u's expiring token t, which must
 // have an expiry.
-func replaceTokenCommand(u bus.User, t bus.LoginToken, now time.Time) string {
+func replaceTokenCommand(u record.User, t record.LoginToken, now time.Time) string {
 	// If a replacement exists, which is a newer, valid token of the same kind that lasts clearly longer, suggest
 	// revoking t. Only that clears the warning, because having a replacement doesn't show that every instance of the
 	// application uses it.

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -45,7 +46,7 @@ func (r records) put(key string, record any) {
 	}
 }
 
-func (r records) addUser(handle bus.Handle, edit func(*bus.User)) bus.UserKey {
+func (r records) addUser(handle bus.Handle, edit func(*record.User)) bus.UserKey {
 	r.t.Helper()
 	u := accesstest.User(accesstest.Key(r.t), handle)
 	u.CreatedAt = *in(-400 * day)
@@ -55,16 +56,16 @@ func (r records) addUser(handle bus.Handle, edit func(*bus.User)) bus.UserKey {
 }
 
 // listUser returns the items of u, which need not be a valid record.
-func listUser(t *testing.T, u bus.User, seen time.Duration) []Item {
+func listUser(t *testing.T, u record.User, seen time.Duration) []Item {
 	r := newRecords(t)
-	u.Key = r.addUser("billing", func(stored *bus.User) { stored.CreatedAt = u.CreatedAt })
+	u.Key = r.addUser("billing", func(stored *record.User) { stored.CreatedAt = u.CreatedAt })
 	l := lister{state: r.State(), presence: seenAgo(seen)}
 	l.addUser(u)
 	return l.items
 }
 
-func giveToken(u *bus.User, id string, age time.Duration, end *time.Time) {
-	token := bus.LoginToken{ID: strings.Repeat(id, 16), CreatedAt: *in(-age), CreatedBy: u.Key.NKey(), ExpiresAt: end}
+func giveToken(u *record.User, id string, age time.Duration, end *time.Time) {
+	token := record.LoginToken{ID: strings.Repeat(id, 16), CreatedAt: *in(-age), CreatedBy: u.Key.NKey(), ExpiresAt: end}
 	*u = u.WithLoginTokens(append(u.LoginTokens(), token))
 }
 
@@ -99,28 +100,28 @@ func TestNotice(t *testing.T) {
 func TestList(t *testing.T) {
 	r := newRecords(t)
 	join := func(k bus.UserKey, left time.Duration, afterwards bus.RoomRole) {
-		r.put(access.MemberKey("ops", k), bus.Membership{
-			V: bus.MembershipVersion, Room: "ops", User: k, Role: bus.Writer, Status: bus.Present,
+		r.put(access.MemberKey("ops", k), record.Membership{
+			V: record.MembershipVersion, Room: "ops", User: k, Role: bus.Writer, Status: bus.Present,
 			AddedAt: *in(-100 * day), ExpiresAt: in(left), Afterwards: afterwards,
 		})
 	}
-	billing := r.addUser("billing", func(u *bus.User) {
+	billing := r.addUser("billing", func(u *record.User) {
 		u.Machine = true
 		giveToken(u, "a", 90*day, in(54*time.Second))
 		giveToken(u, "b", day, in(day))
 		giveToken(u, "c", 100*day, nil)
 	})
 	join(billing, 2*day, "")
-	ann := r.addUser("ann", func(u *bus.User) {
+	ann := r.addUser("ann", func(u *record.User) {
 		u.ExpiresAt = in(4 * day)
 		giveToken(u, "d", 87*day, in(3*day))
 	})
 	join(ann, 8*time.Hour, bus.Reader)
-	r.addUser("doctor-0123abcd-in", func(u *bus.User) { u.ExpiresAt = in(time.Minute) })
-	r.addUser("hook-ci", func(u *bus.User) {
+	r.addUser("doctor-0123abcd-in", func(u *record.User) { u.ExpiresAt = in(time.Minute) })
+	r.addUser("hook-ci", func(u *record.User) {
 		u.ExpiresAt = in(5 * day)
-		secret := bus.HookSecret{SHA256: bus.HashHookSecret("x"), MadeAt: u.CreatedAt, SeenBy: "direct"}
-		u.Hook = &bus.Hook{Room: "ops", Name: "ci", Topic: "ci", Secrets: []bus.HookSecret{secret}}
+		secret := record.HookSecret{SHA256: record.HashHookSecret("x"), MadeAt: u.CreatedAt, SeenBy: "direct"}
+		u.Hook = &record.Hook{Room: "ops", Name: "ci", Topic: "ci", Secrets: []record.HookSecret{secret}}
 	})
 	for digit, c := range map[string]struct {
 		uses   int
@@ -132,9 +133,9 @@ func TestList(t *testing.T) {
 			CreatedBy: "direct", HeldSince: *in(-84 * day), ExpiresAt: *in(6 * day),
 		})
 		for n := range c.uses {
-			r.addUser(bus.Handle(fmt.Sprint("web-", digit, n)), func(u *bus.User) {
-				u.CreatedBy = bus.InviteActor
-				u.Enrollment = &bus.Enrollment{Invite: id, Handle: u.Handle}
+			r.addUser(bus.Handle(fmt.Sprint("web-", digit, n)), func(u *record.User) {
+				u.CreatedBy = record.InviteActor
+				u.Enrollment = &record.Enrollment{Invite: id, Handle: u.Handle}
 			})
 		}
 	}

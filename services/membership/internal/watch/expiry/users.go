@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // doctorPattern matches the test users of unibusctl doctor. They are long-lived, but each run gives them access for
@@ -18,7 +19,7 @@ const rotatedUseWindow = 15 * time.Minute
 
 // addUser adds to the list of upcoming expiries everything of u's that will expire: login tokens, the user itself,
 // account grants and room memberships. It skips users who are inactive or can't connect.
-func (l *lister) addUser(u bus.User) {
+func (l *lister) addUser(u record.User) {
 	if !u.Kind().MayConnect() || !u.ActiveAt(l.state.Now) || doctorPattern.MatchString(string(u.Handle)) { // doctorPattern matches the test users of "unibusctl doctor"
 		return
 	}
@@ -39,7 +40,7 @@ func (l *lister) addUser(u bus.User) {
 
 // usageOf classifies u's access by when it was last used. Without recent use, a person's access counts as unused. A
 // machine user's is only "unseen", because its application may just run rarely.
-func (l *lister) usageOf(u bus.User, lastSeen time.Time) usage {
+func (l *lister) usageOf(u record.User, lastSeen time.Time) usage {
 	switch {
 	case l.state.Now.Sub(lastSeen) <= useWindow:
 		return inUse
@@ -49,7 +50,7 @@ func (l *lister) usageOf(u bus.User, lastSeen time.Time) usage {
 	return unused
 }
 
-func newUserItem(kind bus.ExpiryKind, u bus.User, fixCommand string) Item {
+func newUserItem(kind bus.ExpiryKind, u record.User, fixCommand string) Item {
 	item := newItem(kind, holderPerson, fixCommand)
 	item.User = u.Handle
 	item.user = u.Key
@@ -60,7 +61,7 @@ func newUserItem(kind bus.ExpiryKind, u bus.User, fixCommand string) Item {
 }
 
 // addTokens lists u's login tokens that still work and have an expiry.
-func (l *lister) addTokens(u bus.User) {
+func (l *lister) addTokens(u record.User) {
 	now := l.state.Now
 	for _, t := range u.LoginTokens() {
 		if t.ExpiresAt == nil || u.TokenEnd(t, now) != "" {
@@ -81,7 +82,7 @@ func (l *lister) addTokens(u bus.User) {
 }
 
 // addUserExpiry lists the expiry of user u itself, if it has one.
-func (l *lister) addUserExpiry(u bus.User, use usage) {
+func (l *lister) addUserExpiry(u record.User, use usage) {
 	expiresAt := u.FixedExpiry()
 	if expiresAt == nil {
 		return
@@ -94,7 +95,7 @@ func (l *lister) addUserExpiry(u bus.User, use usage) {
 }
 
 // addGrants lists u's grants for application accounts that have an expiry.
-func (l *lister) addGrants(u bus.User, use usage) {
+func (l *lister) addGrants(u record.User, use usage) {
 	now := l.state.Now
 	for _, g := range u.ValidGrants(now) {
 		expiresAt := u.GrantEnd(g.Account, now)
@@ -110,7 +111,7 @@ func (l *lister) addGrants(u bus.User, use usage) {
 
 // grantHeldSince returns the earliest time at which u is known to have had access to g's account. Each change to a
 // grant resets its date, but an older token that still works shows that the access is older.
-func grantHeldSince(u bus.User, g bus.AccountGrant, now time.Time) time.Time {
+func grantHeldSince(u record.User, g record.AccountGrant, now time.Time) time.Time {
 	since := g.GrantedAt
 	for _, t := range u.LoginTokens() {
 		if t.Account == g.Account && t.CreatedAt.Before(since) && u.TokenEnd(t, now) == "" {
@@ -122,7 +123,7 @@ func grantHeldSince(u bus.User, g bus.AccountGrant, now time.Time) time.Time {
 
 // addMemberships adds u's expiring room memberships to the list of upcoming expiries. use says whether the user has
 // been seen lately.
-func (l *lister) addMemberships(u bus.User, use usage) {
+func (l *lister) addMemberships(u record.User, use usage) {
 	for _, m := range l.state.MembershipsOf(u.Key) {
 		if m.Status != bus.Present || m.ExpiresAt == nil || !l.isActiveRoom(m.Room) {
 			continue

@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -117,7 +118,7 @@ func (f *Forecaster) roomAndUserLimits() (out []bus.Limit) {
 		if userAccess, err := state.Access(u.Key); err == nil && userAccess != nil {
 			addIfHigh(bus.Limit{
 				Name: limitMember + " " + u.Key.NKey(), What: fmt.Sprintf("the rooms in which %s may be", u.Handle),
-				Used: int64(len(userAccess.Rooms)), Limit: bus.MaxRoomsPerUser,
+				Used: int64(len(userAccess.Rooms)), Limit: record.MaxRoomsPerUser,
 				Next: bus.Command("unibusctl user show %s", u.Handle),
 			})
 		}

@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"slices"
 	"time"
-
-	"unibus.internal/bus"
 )
 
 // Memory forecasts use a server's lowest recent usage, because that shows what the server needs. While it copies or
@@ -18,17 +16,17 @@ const (
 )
 
 // memoryHistory has the lowest usage of each hour of the last memoryPeriod, oldest first, by the name of the limit.
-type memoryHistory map[string][]bus.UsageSample
+type memoryHistory map[string][]UsageSample
 
 // observe adds a sample of the named memory limit, and returns the lowest usage within the last memoryPeriod. isKnown
 // is false until the samples span minMemoryHistory.
-func (h *memoryHistory) observe(name string, sample bus.UsageSample) (lowest int64, isKnown bool) {
+func (h *memoryHistory) observe(name string, sample UsageSample) (lowest int64, isKnown bool) {
 	if *h == nil {
 		*h = memoryHistory{}
 	}
 
 	// Drop old samples, and keep only the lowest of each hour.
-	samples := slices.DeleteFunc((*h)[name], func(s bus.UsageSample) bool { return sample.At.Sub(s.At).Abs() > memoryPeriod })
+	samples := slices.DeleteFunc((*h)[name], func(s UsageSample) bool { return sample.At.Sub(s.At).Abs() > memoryPeriod })
 	if last := len(samples) - 1; last >= 0 && sample.At.Sub(samples[last].At) < time.Hour {
 		samples[last].Used = min(samples[last].Used, sample.Used)
 	} else {
@@ -36,6 +34,6 @@ func (h *memoryHistory) observe(name string, sample bus.UsageSample) (lowest int
 	}
 	(*h)[name] = samples
 
-	lowest = slices.MinFunc(samples, func(a, b bus.UsageSample) int { return cmp.Compare(a.Used, b.Used) }).Used
+	lowest = slices.MinFunc(samples, func(a, b UsageSample) int { return cmp.Compare(a.Used, b.Used) }).Used
 	return lowest, sample.At.Sub(samples[0].At) >= minMemoryHistory
 }

@@ -28,7 +28,7 @@ func TestMemoryIsJudgedByItsLowestUsage(t *testing.T) {
 			if hour >= c.fullFrom && hour < c.fullUntil {
 				l.Used = limit + 1
 			}
-			if f.useLowestMemory(&l, now) && bus.ForecastFull([]bus.UsageSample{{At: now, Used: l.Used}}, limit) != nil {
+			if f.useLowestMemory(&l, now) && ForecastFull([]UsageSample{{At: now, Used: l.Used}}, limit) != nil {
 				got = hour
 			}
 		}

@@ -23,6 +23,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/internal/wording"
 )
@@ -91,7 +92,7 @@ func (s Source) Resolve(contextDir string) (login Login, err error) {
 
 // readContext reads the connection settings of the named nats CLI context in dir, and expands "~/" in its file paths.
 func readContext(dir, name string) (s settings, err error) {
-	text, err := bus.ReadText(filepath.Join(dir, name+".json"))
+	text, err := userfile.ReadText(filepath.Join(dir, name+".json"))
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return s, bus.E(bus.NotFound, "the nats CLI has no context %s. If you meant a URL, start it with nats:// or tls://",
@@ -149,7 +150,7 @@ func (l Login) String() string {
 
 // user returns the public key or the name of the login's user, if it has either.
 func (l Login) user() string {
-	text, _ := bus.ReadText(cmp.Or(l.settings.Creds, l.settings.NKey)) // Connect reports an unreadable file
+	text, _ := userfile.ReadText(cmp.Or(l.settings.Creds, l.settings.NKey)) // Connect reports an unreadable file
 	if pair, err := nkeys.ParseDecoratedUserNKey(text); err == nil {
 		public, _ := pair.PublicKey() // can't fail, because the pair was made from a seed
 		return public
@@ -183,8 +184,8 @@ func (l Login) Connect(ctx context.Context, extraOptions ...nats.Option) (*nats.
 }
 
 func (l Login) loadCertificate() (tls.Certificate, error) {
-	cert, certErr := bus.ReadText(l.settings.Cert)
-	key, keyErr := bus.ReadText(l.settings.Key)
+	cert, certErr := userfile.ReadText(l.settings.Cert)
+	key, keyErr := userfile.ReadText(l.settings.Key)
 	if err := cmp.Or(certErr, keyErr); err != nil {
 		return tls.Certificate{}, fmt.Errorf("cannot read the client certificate: %w", err)
 	}
@@ -216,7 +217,7 @@ func (l Login) options() ([]nats.Option, error) {
 		loadCert = l.loadCertificate
 	}
 	if s.CA != "" {
-		loadCAs = func() (*x509.CertPool, error) { return bus.LoadRootCAs(s.CA) }
+		loadCAs = func() (*x509.CertPool, error) { return userfile.LoadRootCAs(s.CA) }
 	}
 	addIf(s.Cert != "" || s.CA != "", nats.ClientTLSConfig(loadCert, loadCAs))
 	addIf(s.TLSFirst, nats.TLSHandshakeFirst())
@@ -227,7 +228,7 @@ func (l Login) options() ([]nats.Option, error) {
 	if path == "" {
 		return options, nil
 	}
-	text, err := bus.ReadText(path)
+	text, err := userfile.ReadText(path)
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "the credential for the old cluster cannot be read: %w", err)
 	}

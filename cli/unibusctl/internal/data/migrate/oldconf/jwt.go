@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
 )
 
@@ -78,7 +79,7 @@ func (r *reader) readJWTFile(path string) {
 		r.err = cmp.Or(r.err, error(bus.E(bus.Invalid, "%w", err)))
 		return
 	}
-	r.addJWT(value{file: path}, string(bus.NormalizeText(text)))
+	r.addJWT(value{file: path}, string(userfile.NormalizeText(text)))
 }
 
 // addJWT decodes the JWT in text, which came from source. The newest JWT of each operator, account and user is kept in

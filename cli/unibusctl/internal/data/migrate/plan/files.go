@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/access"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -78,7 +79,7 @@ func (p *Plan) Write(dir string, force bool) (paths []string, err error) {
 	for _, f := range files {
 		path := filepath.Join(dir, f.Name)
 		paths = append(paths, path)
-		existing, _ := bus.ReadText(path) // an unreadable file counts as different
+		existing, _ := userfile.ReadText(path) // an unreadable file counts as different
 		existing = bytes.ReplaceAll(existing, []byte("\r\n"), []byte("\n"))
 
 		// A file from an earlier plan starts with the same first line. For the accounts file, only the start of that

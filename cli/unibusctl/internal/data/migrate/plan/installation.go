@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/access"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 )
@@ -85,7 +86,7 @@ func readEarlierPlan(dir string) (f access.File, err error) {
 	}
 
 	path := filepath.Join(dir, AccessFile)
-	text, err := bus.ReadText(path)
+	text, err := userfile.ReadText(path)
 	if err == nil {
 		f, err = access.Parse(bytes.NewReader(text))
 	}

@@ -12,9 +12,9 @@ import (
 
 	"github.com/nats-io/nkeys"
 
-	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/access"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
+	"unibus.internal/internal/control/record"
 )
 
 // planInto saves the old files in dir, and writes their plan into its folder move.
@@ -50,7 +50,7 @@ func planInto(t *testing.T, dir string, files map[string]string) (*Plan, string,
 // Only a plan for the same configuration in the same directory has the same ID, and remembers the keys of deleted users.
 func TestPlanContinuesTheEarlierOne(t *testing.T) {
 	const without = "authorization {users: [{user: worker}]}"
-	key := bus.RandomPublicKey().NKey()
+	key := record.RandomPublicKey().NKey()
 	with := "authorization {users: [{user: worker}, {nkey: " + key + "}]}"
 	dir := t.TempDir()
 	_, first, _ := planInto(t, dir, map[string]string{"site.conf": with})
@@ -78,7 +78,7 @@ func TestRevokedKeysAreNotKept(t *testing.T) {
 	account, _ := nkeys.CreateAccount(nkeys.AlgEd25519)
 	removedSigner, _ := nkeys.CreateAccount(nkeys.AlgEd25519)
 	accountKey, _ := account.PublicKey()
-	key := bus.RandomPublicKey().NKey()
+	key := record.RandomPublicKey().NKey()
 	sign := func(signer nkeys.KeyPair, subject string, issuedAt int, fields string) string {
 		issuer, _ := signer.PublicKey()
 		encode := base64.RawURLEncoding.EncodeToString
@@ -94,10 +94,10 @@ func TestRevokedKeysAreNotKept(t *testing.T) {
 		isKept        bool
 		words         string
 	}{
-		{"another user", bus.RandomPublicKey().NKey(), account, true, "checks only the key"},
+		{"another user", record.RandomPublicKey().NKey(), account, true, "checks only the key"},
 		{"by its key", key, nil, false, "that file would work again"},
 		{"with all users", "*", account, false, "that file would work again"},
-		{"with its signing key", bus.RandomPublicKey().NKey(), removedSigner, false, "that file would work again"},
+		{"with its signing key", record.RandomPublicKey().NKey(), removedSigner, false, "that file would work again"},
 		{"perhaps", "*", nil, true, "MORE RIGHTS THAN BEFORE - Account x has revoked all earlier creds files"},
 	} {
 		files := map[string]string{

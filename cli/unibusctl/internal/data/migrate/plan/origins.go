@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/wildcard"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldcluster"
+	"unibus.internal/internal/account/shareset"
 	"unibus.internal/internal/natsd/jsapi"
 )
 
@@ -55,7 +56,7 @@ func (p *planner) shareForOrigin(a *Account, s oldcluster.Stream, origin jsapi.O
 		From: exporter.Name, To: a.Name, Kind: bus.ShareConsumer,
 		Stream: origin.Name, Consumer: oldcluster.SharedConsumer(a.Name, s.Config.Name, origin),
 	}
-	return share, share.ValidateAmong(p.Shares, p.accountNames())
+	return share, shareset.ValidateAmong(share, p.Shares, p.accountNames())
 }
 
 // findExporter returns the account from which a can currently mirror or source origin, or nil if there is none. A

@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/wildcard"
+	"unibus.internal/internal/control/natsperm"
 )
 
 // maxResponseTime is the longest expiry that a grant's response permission can have.
@@ -145,7 +146,7 @@ func (p *planner) reportTrailingStars(a *Account, program *Program) {
 
 		// A subscription is affected if older servers allow it under this pattern, but newer ones reject it.
 		isNoLongerAllowed := func(subscription string) bool {
-			decision := permissions.Decide(bus.SubjectUse{Subject: subscription, Queue: queue})
+			decision := natsperm.Decide(permissions, bus.SubjectUse{Subject: subscription, Queue: queue})
 			return wildcard.Matches(subject, subscription) && decision.Allowed && decision.NewerServersDiffer
 		}
 

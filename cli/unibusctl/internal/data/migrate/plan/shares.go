@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/wildcard"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
+	"unibus.internal/internal/account/shareset"
 )
 
 const sharingGuide = "unibusctl help sharing"
@@ -34,7 +35,7 @@ func (p *planner) planShares(a *Account) {
 		export, isExported := findExport(exporter, a.old, imp)
 		share, err := p.shareForImport(a, imp)
 		if err == nil {
-			err = share.ValidateAmong(p.Shares, accounts)
+			err = shareset.ValidateAmong(share, p.Shares, accounts)
 		}
 
 		switch {
@@ -67,7 +68,7 @@ func (p *planner) planShares(a *Account) {
 // reportIndirectShares adds a note for each pair of shares that passes messages on to a third account, because
 // "unibusctl account import" will ask about those.
 func (p *planner) reportIndirectShares() {
-	for _, pair := range bus.IndirectShares(p.Shares) {
+	for _, pair := range shareset.IndirectShares(p.Shares) {
 		p.addFinding(Finding{
 			Kind: Note, What: fmt.Sprintf("As in the old cluster, %s.", pair),
 			Instead: "If that is not meant, share narrower subjects: " + sharingGuide,

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/internal/natsd/jsapi"
 	"unibus.internal/internal/natsd/stream"
@@ -56,7 +57,7 @@ func (r record) describes(s *streamInfo) bool {
 // OpenLedger reads the ledger at path. A missing file gives an empty ledger.
 func OpenLedger(path string) (*Ledger, error) {
 	l := &Ledger{path: path}
-	data, err := bus.ReadFile(path, bus.MaxFileSize)
+	data, err := userfile.ReadFile(path, userfile.MaxFileSize)
 	if err == nil {
 		err = json.Unmarshal(data, &l.records)
 	}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/access"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 )
@@ -185,7 +186,7 @@ func (i *issuer) findToken(login *Login, path string) error {
 	})
 
 	// Look for the file's token among all of the login's tokens, valid or not. The switch below handles readErr.
-	text, readErr := bus.ReadText(path)
+	text, readErr := userfile.ReadText(path)
 	fileTokenID, _ := bus.LoginTokenID(strings.TrimSpace(string(text))) // empty if the file is missing or has no token
 	fileTokenIndex := slices.IndexFunc(i.tokens, func(t bus.LoginTokenInfo) bool {
 		return t.ID == fileTokenID && t.Handle == login.Handle && t.Account == login.Account

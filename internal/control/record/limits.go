@@ -1,0 +1,21 @@
+package record
+
+import "time"
+
+const (
+	// MaxAccessRequests is how many access requests a user can make within AccessRequestTTL. Each may page somebody.
+	MaxAccessRequests = 5
+	// AccessRequestTTL is how long an access request stays pending.
+	AccessRequestTTL = 12 * time.Hour
+)
+
+const (
+	// MaxForwards is the maximum number of forwarders in a cluster, and ForwardsPerUser is the maximum for one person. Each
+	// forwarder uses up to 60 KB of a 32 MiB store that is shared with invites. A removed forwarder counts toward the
+	// limits until its record expires a month later.
+	MaxForwards, ForwardsPerUser = 200, 20
+)
+
+const (
+	MaxIssuers = 100
+)
