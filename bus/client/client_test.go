@@ -773,13 +773,13 @@ func TestMethodsSendDocumentedRequests(t *testing.T) {
 	}{
 		{
 			func(ctx context.Context) error { _, err := c.AddUser(ctx, key, "a", bus.Admin); return err },
-			"POST /v1/users", `{"handle":"a","role":"admin","sign_pub":"` + key.Hex() + `"}`, "",
+			"POST /v1/users", `{"sign_pub":"` + key.Hex() + `","handle":"a","role":"admin"}`, "",
 		},
 		{func(ctx context.Context) error {
 			_, err := c.PatchUser(ctx, key.NKey(),
 				bus.UserPatch{Handle: &handle, Role: &role, Expires: true, ExpiresAt: &at, Revision: 9})
 			return err
-		}, "PATCH /v1/users/" + key.NKey(), `{"expires_at":"2027-01-02T03:04:05Z","handle":"b","role":"admin"}`, `"9"`},
+		}, "PATCH /v1/users/" + key.NKey(), `{"handle":"b","role":"admin","expires_at":"2027-01-02T03:04:05Z"}`, `"9"`},
 		{
 			func(ctx context.Context) error {
 				_, err := c.PatchUser(ctx, "a", bus.UserPatch{Expires: true})
@@ -799,24 +799,24 @@ func TestMethodsSendDocumentedRequests(t *testing.T) {
 					Rooms: []bus.InvitedRoom{{Room: "r", Role: bus.Writer}}, TTL: time.Hour,
 				})
 				return err
-			}, "POST /v1/invites", `{"expires_in_seconds":3600,"handle":"n","role":"member","rooms":[{"room":"r","role":"writer"}]}`,
+			}, "POST /v1/invites", `{"role":"member","handle":"n","rooms":[{"room":"r","role":"writer"}],"expires_in_seconds":3600}`,
 			"",
 		},
 		{func(ctx context.Context) error {
 			_, err := c.Enroll(ctx, "ubi_x", "n")
 			return err
-		}, "POST /v1/enroll", `{"handle":"n","token":"ubi_x"}`, ""},
+		}, "POST /v1/enroll", `{"token":"ubi_x","handle":"n"}`, ""},
 		{func(ctx context.Context) error {
 			_, err := c.CreateRoom(ctx, bus.NewRoom{Room: "r"})
 			return err
-		}, "POST /v1/rooms", `{"restrict_queues":true,"room":"r"}`, ""},
+		}, "POST /v1/rooms", `{"room":"r","restrict_queues":true}`, ""},
 		{func(ctx context.Context) error {
 			_, err := c.CreateRoom(ctx, bus.NewRoom{
 				Room: "r", Owner: "a",
 				Durable: true, Encrypted: true, Description: "d",
 			})
 			return err
-		}, "POST /v1/rooms", `{"description":"d","durable":true,"encrypted":true,"owner":"a","restrict_queues":true,"room":"r"}`, ""},
+		}, "POST /v1/rooms", `{"room":"r","durable":true,"encrypted":true,"description":"d","owner":"a","restrict_queues":true}`, ""},
 		{func(ctx context.Context) error {
 			_, err := c.PatchRoom(ctx, "r", bus.RoomPatch{Description: new(string), Revision: 2})
 			return err
