@@ -86,33 +86,30 @@ type AdmitResult struct {
 // So there are two kinds of failure. If the user couldn't be added, Admit returns an error, and nothing was changed. If
 // they were added but have no key, the reason is in result.Keyless, which is an error too.
 func (k *Keys) Admit(ctx context.Context, id bus.RoomID, user string, g bus.MemberGrant) (result AdmitResult, err error) {
-	// Step 1: sign an admission, which is an owner's approval for the user to receive the key. If the user's name can't
-	// be resolved, carry on without one.
+	// If the user's name can't be resolved, add them without an admission or a key.
 	userKey, resolveErr := k.Resolve(ctx, user)
-	result.Keyless = resolveErr
-	if resolveErr == nil {
-		user = userKey.NKey()
-		g.Admission, result.Keyless = k.Admission(ctx, id, userKey, g.Role)
-
-		// Carry on too if signing is Forbidden. That means that the room's signed member list doesn't have the caller
-		// as an owner, or doesn't exist yet. Any other error is a real failure.
-		if result.Keyless != nil && bus.CodeOf(result.Keyless) != bus.Forbidden {
-			return AdmitResult{}, result.Keyless
-		}
-	}
-
-	// Step 2: add the member. Stop there if they are only invited, because they get the key after accepting, or if they
-	// couldn't be resolved.
-	result.Change, err = k.cfg.API.AdmitMember(ctx, id, user, g)
-	result.Rekeyed.Room = id
-	if err != nil || result.Change.Invited || resolveErr != nil {
+	if resolveErr != nil {
+		result = AdmitResult{Keyless: resolveErr, Rekeyed: RekeyResult{Room: id}}
+		result.Change, err = k.cfg.API.AdmitMember(ctx, id, user, g)
 		return result, err
 	}
 
-	// If a temporary grant changed nothing (Already), the member may have a higher permanent role. Look that up, so
-	// that step 3 doesn't sign a lower one.
+	// Sign an admission, which is an owner's approval for the user to receive the key. Carry on without one if that is
+	// Forbidden, which means that the room's signed member list doesn't have the caller as an owner, or doesn't exist yet.
+	g.Admission, result.Keyless = k.Admission(ctx, id, userKey, g.Role)
+	if result.Keyless != nil && bus.CodeOf(result.Keyless) != bus.Forbidden {
+		return AdmitResult{}, result.Keyless
+	}
+
+	result.Rekeyed.Room = id
+	result.Change, err = k.cfg.API.AdmitMember(ctx, id, userKey.NKey(), g)
+	if err != nil || result.Change.Invited { // an invited user gets the key after accepting
+		return result, err
+	}
+
+	// If a temporary grant changed nothing, the member may have a higher permanent role. Don't sign a lower one.
 	if result.Change.Already && g.ExpiresAt != nil {
-		members, err := k.cfg.API.Members(ctx, id, false /* former members */)
+		members, err := k.cfg.API.FindMembers(ctx, id, MemberQuery{})
 		if err != nil {
 			result.Keyless = err
 			return result, nil
@@ -122,7 +119,7 @@ func (k *Keys) Admit(ctx context.Context, id bus.RoomID, user string, g bus.Memb
 		}
 	}
 
-	// Step 3: create a new room key and signed member list that include the user.
+	// Create a new room key and signed member list that include the user.
 	result.Rekeyed, result.Keyless = k.Rekey(ctx, id, RekeyOptions{Admit: []Admission{{userKey, g.Role}}})
 	return result, nil
 }

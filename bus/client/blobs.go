@@ -223,38 +223,38 @@ func (c *Client) GetBlob(ctx context.Context, id bus.RoomID, name bus.BlobName, 
 	}
 
 	d := &apiconn.Download{Cluster: c.cluster, Path: endpoint.path, Writer: w, Progress: o.Progress}
-
-	// In an encrypted room, download through a decrypter.
 	if isEncrypted {
-		decrypter := o.Keys.newFileDecryptor(ctx, id, name, w)
-		d.Writer = decrypter
-		var file seal.OpenedFile
-		if err = d.Run(ctx); err == nil {
-			file, err = decrypter.Finish()
-		}
-
-		// Return any error, but raise an alert first if it is a security problem.
-		switch bus.CodeOf(err) {
-		case "": // no error
-		case bus.Forbidden, bus.Unauthenticated:
-			// These codes can come from the service or from decryption. If there is an ETag, the service did return a
-			// file, so it was decryption that failed: the file doesn't belong in this room.
-			if d.Etag != "" {
-				o.Keys.raiseAlert(id, bus.UserKey{} /* no particular user */, err)
-			}
-			fallthrough
-		default:
-			return bus.BlobInfo{}, err
-		}
-		return bus.BlobInfo{
-			Name: name, Size: file.Size, SHA256: file.SHA256.String(), CreatedAt: file.CreatedAt,
-			CreatedBy: file.Sender.NKey(),
-		}, nil
+		return o.Keys.downloadEncrypted(ctx, id, name, d)
 	}
-
-	// In any other room, download straight to w. The ETag is the file's hash.
 	if err := d.Run(ctx); err != nil {
 		return bus.BlobInfo{}, err
 	}
-	return bus.BlobInfo{Name: name, Size: d.Size, SHA256: strings.Trim(d.Etag, `"`)}, nil
+	return bus.BlobInfo{Name: name, Size: d.Size, SHA256: strings.Trim(d.ETag, `"`)}, nil // the ETag is the file's hash
+}
+
+// downloadEncrypted runs d, decrypting the file on its way to d.Writer, and returns the file's verified metadata.
+func (k *Keys) downloadEncrypted(ctx context.Context, id bus.RoomID, name bus.BlobName, d *apiconn.Download) (bus.BlobInfo, error) {
+	// These two codes can come from the service or from decryption. If there is an ETag, the service did return a file,
+	// so it was decryption that failed: the file doesn't belong in this room.
+	alertIfForged := func(err error) {
+		isRejected := bus.CodeOf(err) == bus.Forbidden || bus.CodeOf(err) == bus.Unauthenticated
+		if isRejected && d.ETag != "" {
+			k.raiseAlert(id, bus.UserKey{} /* no particular user */, err)
+		}
+	}
+
+	decrypter := k.newFileDecryptor(ctx, id, name, d.Writer)
+	d.Writer = decrypter
+	if err := d.Run(ctx); err != nil {
+		alertIfForged(err)
+		return bus.BlobInfo{}, err
+	}
+	file, err := decrypter.Finish()
+	if err != nil {
+		alertIfForged(err)
+		return bus.BlobInfo{}, err
+	}
+	return bus.BlobInfo{
+		Name: name, Size: file.Size, SHA256: file.SHA256.String(), CreatedAt: file.CreatedAt, CreatedBy: file.Sender.NKey(),
+	}, nil
 }

@@ -31,7 +31,10 @@ func (r *roomKeys) newDecryptor(isNonDurable bool) *decryptor {
 // of the sender's messages is missing or late.
 func (d *decryptor) decryptAndCheck(ctx context.Context, sender bus.UserKey, topic string, raw []byte) ([]byte, error) {
 	m, err := d.fetchAndDecrypt(ctx, sender, topic, raw, d.createdAt)
-	return d.checkOrder(sender, m, err)
+	if err != nil {
+		return nil, d.reject(sender, err)
+	}
+	return d.checkOrder(sender, m)
 }
 
 // fetchAndDecrypt decrypts a message, and fetches its key from the servers if the key is not cached. storedBy is a
@@ -46,48 +49,53 @@ func (d *decryptor) fetchAndDecrypt(
 		func(epoch uint64) (seal.Epoch, error) { return d.roomKeys.fetchEpoch(ctx, sender, epoch) })
 }
 
-// checkOrder takes the result (m and err) of decrypting a message, and returns the payload unless decryption failed or
-// the message is stale or replayed. It raises a security alert for such messages. It also raises one if the sender's
-// message counter shows that a message is missing or late. It must be called in order of arrival.
-func (d *decryptor) checkOrder(sender bus.UserKey, m seal.Message, err error) ([]byte, error) {
-	if err == nil {
-		err = d.checkFreshness(sender, m)
+// checkOrder returns the payload of a decrypted message, unless it is stale or replayed. It raises an alert in that case,
+// and also if the sender's message counter shows that a message is missing or late. It must be called in order of arrival.
+func (d *decryptor) checkOrder(sender bus.UserKey, m seal.Message) ([]byte, error) {
+	if err := d.checkFreshness(sender, m); err != nil {
+		return nil, d.reject(sender, err)
 	}
-	var order seal.Order
-	if err == nil {
-		order, err = d.tracker.Observe(sender, m)
-	}
-
-	userKeys := d.roomKeys.userKeys
+	order, err := d.tracker.Observe(sender, m)
 	if err != nil {
-		// Don't raise an alert for a temporary failure. In a durable room, such a message is tried again.
-		isFinal := d.isNonDurable || !mayDecryptLater(err)
-		if bus.CodeOf(err) != bus.Unavailable && isFinal {
-			userKeys.raiseAlert(d.roomKeys.roomID, sender, err)
-		}
-		return nil, err
+		return nil, d.reject(sender, err)
 	}
 
 	switch {
 	case order.Missing > 0 && !d.isFiltered: // gaps are expected if the subscription filters topics
-		// Some of the sender's messages are missing. Attribute as many as possible to deletions that the servers have
-		// reported.
-		deleted := min(order.Missing, d.deleted)
-		d.deleted -= deleted
-		if deleted > 0 { // still an alert, because nobody can prove that the deletion was authorized
-			userKeys.raiseAlert(d.roomKeys.roomID, sender,
-				bus.E(bus.NotFound, pluralForm(deleted, "%d message of %s was deleted, according to the servers",
-					"%d messages of %s were deleted, according to the servers"), deleted, sender))
-		}
-		if order.Missing > deleted {
-			userKeys.raiseAlert(d.roomKeys.roomID, sender,
-				bus.E(bus.Unavailable, pluralForm(order.Missing-deleted, "%d message of %s has not arrived",
-					"%d messages of %s have not arrived"), order.Missing-deleted, sender))
-		}
+		d.alertMissing(sender, order.Missing)
 	case order.Late:
-		userKeys.raiseAlert(d.roomKeys.roomID, sender, bus.E(bus.Conflict, "message %d from %s arrived out of order", m.Counter, sender))
+		d.raiseAlert(sender, bus.E(bus.Conflict, "message %d from %s arrived out of order", m.Counter, sender))
 	}
 	return m.Payload, nil
+}
+
+// reject raises an alert about a message that can't be accepted because of err, and returns err.
+func (d *decryptor) reject(sender bus.UserKey, err error) error {
+	// Don't raise an alert for a temporary failure. In a durable room, such a message is tried again.
+	isFinal := d.isNonDurable || !mayDecryptLater(err)
+	if bus.CodeOf(err) != bus.Unavailable && isFinal {
+		d.raiseAlert(sender, err)
+	}
+	return err
+}
+
+// alertMissing raises alerts about a sender's missing messages. It attributes as many as possible to deletions that the
+// servers have reported.
+func (d *decryptor) alertMissing(sender bus.UserKey, missing uint64) {
+	deleted := min(missing, d.deleted)
+	d.deleted -= deleted
+	if deleted > 0 { // still an alert, because nobody can prove that the deletion was authorized
+		d.raiseAlert(sender, bus.E(bus.NotFound, pluralForm(deleted, "%d message of %s was deleted, according to the servers",
+			"%d messages of %s were deleted, according to the servers"), deleted, sender))
+	}
+	if unexplained := missing - deleted; unexplained > 0 {
+		d.raiseAlert(sender, bus.E(bus.Unavailable, pluralForm(unexplained, "%d message of %s has not arrived",
+			"%d messages of %s have not arrived"), unexplained, sender))
+	}
+}
+
+func (d *decryptor) raiseAlert(sender bus.UserKey, err error) {
+	d.roomKeys.userKeys.raiseAlert(d.roomKeys.roomID, sender, err)
 }
 
 // decrypt verifies and decrypts a message. It calls lookupEpoch to get the room key for the epoch (key generation) that

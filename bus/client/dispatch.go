@@ -28,58 +28,77 @@ func (r *RoomSubscription) dispatch(ctx context.Context, m Message) {
 		r.callHandler(m)
 		return
 	}
-	// Step 1 runs on a worker: decrypt, using only cached keys. Step 2 reads the two results once decryptDone is
-	// closed.
-	var decrypted seal.Message
-	var decryptErr error
-	decryptDone := make(chan struct{})
-	decrypt := func() {
-		defer close(decryptDone)
-		decrypted, decryptErr = r.decryptor.decrypt(m.Sender, m.Topic, m.Data, r.decryptor.roomKeys.cachedEpoch)
-	}
 
 	// One worker takes all messages of a sender, so that a signature that several of them share is verified only once.
+	d := &decryption{sub: r, message: m, matchesTopic: matchesTopic, done: make(chan struct{})}
 	select {
-	case r.decryptQueues[int(m.Sender[0])%len(r.decryptQueues)] <- decrypt:
+	case r.decryptQueues[int(m.Sender[0])%len(r.decryptQueues)] <- d.tryCachedKeys:
 	case <-ctx.Done():
 		return
 	}
+	r.runInOrder(ctx, func() { d.deliver(ctx) })
+}
 
-	// Step 2 runs on the delivery goroutine, after all earlier messages.
-	r.runInOrder(ctx, func() {
-		select {
-		case <-decryptDone:
-		case <-ctx.Done(): // the next subscription receives the message again
-			return
-		}
+// decryption is one message of an encrypted room on its way to the handler.
+type decryption struct {
+	sub          *RoomSubscription
+	message      Message
+	matchesTopic bool // otherwise the message is only checked
 
-		// If the key wasn't cached, fetch it and try again. In a durable room, do so after any failure, because a
-		// skipped message is gone for good.
-		if errors.Is(decryptErr, errNoKey) || (decryptErr != nil && r.room.durable) {
-			decrypted, decryptErr = r.waitForKeyAndDecrypt(ctx, m)
-		}
-		if ctx.Err() != nil {
-			return
-		}
+	done      chan struct{} // closed once tryCachedKeys has set the next two fields
+	decrypted seal.Message
+	err       error
+}
 
-		// checkOrder returns the payload, or else the reason to reject the message: either decryptErr, or that it is
-		// stale or replayed.
-		data, err := r.decryptor.checkOrder(m.Sender, decrypted, decryptErr)
-		if err != nil {
-			r.room.conn.log.Warn("a message cannot be opened", "room", r.room.id, "sender", m.Sender, "seq", m.Seq, "err", err)
-			r.undecryptable.Add(1)
-			r.inner.countUndecryptable()
-			if r.room.durable && r.opts.OnGap != nil && matchesTopic {
-				r.opts.OnGap(Gap{r.room.id, m.Seq, m.Seq, GapUndecryptable})
-			}
-			return
-		}
+// tryCachedKeys decrypts the message without asking the servers. It runs on a worker.
+func (d *decryption) tryCachedKeys() {
+	defer close(d.done)
+	decryptor := d.sub.decryptor
+	d.decrypted, d.err = decryptor.decrypt(d.message.Sender, d.message.Topic, d.message.Data, decryptor.roomKeys.cachedEpoch)
+}
 
-		if matchesTopic {
-			m.Data = data
-			r.callHandler(m)
-		}
-	})
+// deliver finishes the decryption and calls the handler. It runs on the delivery goroutine, after all earlier messages.
+func (d *decryption) deliver(ctx context.Context) {
+	select {
+	case <-d.done:
+	case <-ctx.Done(): // the next subscription receives the message again
+		return
+	}
+
+	// If the key wasn't cached, fetch it and try again. In a durable room, do so after any failure, because a skipped
+	// message is gone for good.
+	sub, m := d.sub, d.message
+	if errors.Is(d.err, errNoKey) || (d.err != nil && sub.room.durable) {
+		d.decrypted, d.err = sub.waitForKeyAndDecrypt(ctx, m)
+	}
+	if ctx.Err() != nil {
+		return
+	}
+	if d.err != nil {
+		d.reportUndecryptable(sub.decryptor.reject(m.Sender, d.err))
+		return
+	}
+
+	payload, err := sub.decryptor.checkOrder(m.Sender, d.decrypted)
+	if err != nil {
+		d.reportUndecryptable(err)
+		return
+	}
+	if d.matchesTopic {
+		m.Data = payload
+		sub.callHandler(m)
+	}
+}
+
+// reportUndecryptable logs and counts the message as dropped, and tells the application of the gap.
+func (d *decryption) reportUndecryptable(why error) {
+	sub, m := d.sub, d.message
+	sub.room.conn.log.Warn("a message cannot be opened", "room", sub.room.id, "sender", m.Sender, "seq", m.Seq, "err", why)
+	sub.undecryptable.Add(1)
+	sub.inner.countUndecryptable()
+	if sub.room.durable && sub.opts.OnGap != nil && d.matchesTopic {
+		sub.opts.OnGap(Gap{sub.room.id, m.Seq, m.Seq, GapUndecryptable})
+	}
 }
 
 // startQueue starts a worker that runs the functions sent to the returned channel, in order, until ctx is canceled.

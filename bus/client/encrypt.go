@@ -114,9 +114,11 @@ func (k *Keys) checkEncrypted(id bus.RoomID, serversSayEncrypted bool) (bool, er
 	// The trust store contains only encrypted rooms.
 	knownAsEncrypted := false
 	err := k.updateTrust(func(t *Trust) { _, knownAsEncrypted = t.Rooms[id] }) // only reads the trust store
-	if err == nil && knownAsEncrypted {
-		err = bus.E(bus.Forbidden, "the servers say that room %s is not encrypted, but this client has previously seen it as encrypted", id)
-		k.raiseAlert(id, bus.UserKey{} /* no particular user */, err)
+	if err != nil || !knownAsEncrypted {
+		return false, err
 	}
+
+	err = bus.E(bus.Forbidden, "the servers say that room %s is not encrypted, but this client has previously seen it as encrypted", id)
+	k.raiseAlert(id, bus.UserKey{} /* no particular user */, err)
 	return false, err
 }

@@ -38,7 +38,7 @@ func (c *Conn) handoverLoop(ctx context.Context) {
 // next on the new one. It buffers the messages from the new connection until the old one is drained, and delivers those
 // that arrive on both only once.
 func (c *Conn) handOver(ctx context.Context) error {
-	// Step 1: connect, preferring the same server unless it has stopped responding.
+	// Prefer the same server, unless it has stopped responding.
 	connectCtx, cancel := context.WithTimeout(ctx, handoverTimeout)
 	defer cancel()
 	oldConn := c.liveConn()
@@ -47,26 +47,45 @@ func (c *Conn) handOver(ctx context.Context) error {
 		return err
 	}
 
-	// Step 2: subscribe on the new connection too. If that fails, keep the old one.
-	c.mu.Lock()
-	err = c.prepareSubscriptions(newConn)
-	c.mu.Unlock()
-	if err == nil {
-		// Use a fresh timeout, because on a distant network the login alone can use up connectCtx.
-		flushCtx, cancel := context.WithTimeout(ctx, c.transport.routes.StepTimeout(handoverTimeout))
-		defer cancel()
-		err = newConn.nc.FlushWithContext(flushCtx) // now the new server has all subscriptions
-	}
-	if err != nil {
-		newConn.nc.Close() // close it first, so that its messages are not delivered alongside those of the old connection
-		c.mu.Lock()
-		for s := range c.subs {
-			s.cancelHandover()
-		}
-		c.mu.Unlock()
+	if err := c.subscribeAllOn(ctx, newConn); err != nil {
+		c.abandonHandover(newConn)
 		return err
 	}
-	// Step 3: switch publishing to the new connection. To keep the order, the old one must send all its messages first.
+	c.switchPublishing(ctx, oldConn, newConn)
+	c.retireConn(ctx, oldConn)
+
+	// The new login may have other permissions, so refresh the cached list of the user's rooms.
+	notify(c.refreshRoomsSignal)
+	return nil
+}
+
+// subscribeAllOn subscribes every Subscription on newConn too, and returns once the new server has them all.
+func (c *Conn) subscribeAllOn(ctx context.Context, newConn *serverConn) error {
+	c.mu.Lock()
+	err := c.prepareSubscriptions(newConn)
+	c.mu.Unlock()
+	if err != nil {
+		return err
+	}
+
+	// Use a fresh timeout, because on a distant network the login alone can use up that for connecting.
+	ctx, cancel := context.WithTimeout(ctx, c.transport.routes.StepTimeout(handoverTimeout))
+	defer cancel()
+	return newConn.nc.FlushWithContext(ctx)
+}
+
+// abandonHandover closes newConn, and leaves the subscriptions on the old connection.
+func (c *Conn) abandonHandover(newConn *serverConn) {
+	newConn.nc.Close() // close it first, so that its messages are not delivered alongside those of the old connection
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for s := range c.subs {
+		s.cancelHandover()
+	}
+}
+
+// switchPublishing makes newConn the connection in use. To keep the order, oldConn sends all its messages first.
+func (c *Conn) switchPublishing(ctx context.Context, oldConn, newConn *serverConn) {
 	flushTimeout := handoverTimeout
 	if oldConn.unresponsive.Load() {
 		flushTimeout = silentFlushTimeout
@@ -88,11 +107,13 @@ func (c *Conn) handOver(ctx context.Context) error {
 	if oldConn.nc.IsConnected() && !oldConn.unresponsive.Load() {
 		pace.Sleep(ctx, handoverOverlap)
 	}
+}
 
-	// Step 4: start draining the old NATS subscriptions, and let the new ones take their place.
+// drainOldSubscriptions starts draining the NATS subscriptions of the old connection, and lets the new ones take their
+// place. For each subscription that has moved, it returns a channel that signals when its old messages are all in.
+func (c *Conn) drainOldSubscriptions() (moved []*Subscription, oldSubsDrained []<-chan struct{}) {
 	c.mu.Lock()
-	var moved []*Subscription
-	var oldSubsDrained []<-chan struct{}
+	defer c.mu.Unlock()
 	for s := range c.subs {
 		if s.next == nil { // it was created on the new connection
 			continue
@@ -103,10 +124,15 @@ func (c *Conn) handOver(ctx context.Context) error {
 		s.natsSubs = s.next
 		s.next = nil
 	}
-	c.mu.Unlock()
+	return moved, oldSubsDrained
+}
+
+// retireConn drains and closes oldConn, and returns once every subscription receives from the new connection alone.
+func (c *Conn) retireConn(ctx context.Context, oldConn *serverConn) {
+	moved, oldSubsDrained := c.drainOldSubscriptions()
 
 	// As soon as a subscription's old messages are all in, release its buffered ones. Do that in the background, so
-	// that delivery doesn't have to wait for step 5.
+	// that delivery doesn't have to wait for the whole connection.
 	var completions sync.WaitGroup
 	drainTimedOut := make(chan struct{})
 	for i, s := range moved {
@@ -119,7 +145,7 @@ func (c *Conn) handOver(ctx context.Context) error {
 		})
 	}
 
-	// Step 5: drain and close the old connection itself. First wait for outstanding publish acks, which draining would
+	// Drain and close the old connection itself. First wait for outstanding publish acks, which draining would
 	// lose.
 	if oldConn.nc.IsConnected() {
 		oldConn.acks.waitIdle(ctx) // takes at most attemptTimeout
@@ -131,10 +157,6 @@ func (c *Conn) handOver(ctx context.Context) error {
 	drainTimer := time.AfterFunc(handoverTimeout, func() { close(drainTimedOut) })
 	defer drainTimer.Stop()
 	completions.Wait()
-
-	// The new login may have other permissions, so refresh the cached list of the user's rooms.
-	notify(c.refreshRoomsSignal)
-	return nil
 }
 
 // prepareSubscriptions subscribes on a new connection for each Subscription that is not subscribed there yet. The

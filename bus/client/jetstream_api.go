@@ -33,30 +33,13 @@ func (c *Conn) callJetStream(ctx context.Context, subject string, request, respo
 		}
 	}
 
-	// The first callback checks each reply. It stores JetStream's error in envelope, and returns an error, which causes
-	// a retry, only if that is temporary. The second callback could end the retries early, but never does.
-	var envelope struct {
-		Error *jetstream.APIError `json:"error"`
-	}
-	m, wasRetried, err := c.requestUntilAnswered(ctx, protocol.JetStreamPrefix(c.key)+"."+subject,
-		body, func(m *nats.Msg) error {
-			envelope.Error = nil
-			_ = json.Unmarshal(m.Data, &envelope) // a malformed reply is reported when it is decoded below
-			apiErr := envelope.Error
-			if apiErr == nil {
-				return nil
-			}
-			if apiErr.Code == http.StatusServiceUnavailable || apiErr.Code == http.StatusTooManyRequests {
-				return errors.New(apiErr.Description)
-			}
-			return nil
-		}, func(context.Context) error { return nil })
-
-	switch {
-	case err != nil:
+	neverGiveUp := func(context.Context) error { return nil }
+	m, wasRetried, err := c.requestUntilAnswered(ctx, protocol.JetStreamPrefix(c.key)+"."+subject, body, checkJetStreamAvailable, neverGiveUp)
+	if err != nil {
 		return wasRetried, err
-	case envelope.Error != nil:
-		return wasRetried, envelope.Error
+	}
+	if apiErr := jetStreamErrorOf(m); apiErr != nil {
+		return wasRetried, apiErr
 	}
 
 	if err := json.Unmarshal(m.Data, response); err != nil {
@@ -65,13 +48,31 @@ func (c *Conn) callJetStream(ctx context.Context, subject string, request, respo
 	return wasRetried, nil
 }
 
+// jetStreamErrorOf returns the error in a reply of the JetStream API, or nil.
+func jetStreamErrorOf(reply *nats.Msg) *jetstream.APIError {
+	var envelope struct {
+		Error *jetstream.APIError `json:"error"`
+	}
+	_ = json.Unmarshal(reply.Data, &envelope) // a malformed reply is reported when its result is decoded
+	return envelope.Error
+}
+
+// checkJetStreamAvailable returns an error if a reply of the JetStream API reports a temporary failure.
+func checkJetStreamAvailable(reply *nats.Msg) error {
+	apiErr := jetStreamErrorOf(reply)
+	if apiErr != nil && (apiErr.Code == http.StatusServiceUnavailable || apiErr.Code == http.StatusTooManyRequests) {
+		return errors.New(apiErr.Description)
+	}
+	return nil
+}
+
 // requestUntilAnswered retries a NATS request, for up to jetStreamTimeout, until it gets a response for which
 // checkResponse returns nil. After each failed attempt it calls checkPermanentFailure, and gives up if that returns an
 // error. wasRetried reports whether it made more than one attempt.
 func (c *Conn) requestUntilAnswered(
 	ctx context.Context, subject string, body []byte,
 	checkResponse func(*nats.Msg) error, checkPermanentFailure func(context.Context) error,
-) (m *nats.Msg, wasRetried bool, err error) {
+) (_ *nats.Msg, wasRetried bool, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, jetStreamTimeout)
 	defer cancel()
 
@@ -84,11 +85,7 @@ func (c *Conn) requestUntilAnswered(
 		case Revoked:
 			return nil, wasRetried, errRevoked(c.key)
 		case Connected:
-			attemptCtx, cancel := context.WithTimeout(ctx, jetStreamAttemptTimeout)
-			if m, err = c.liveConn().nc.RequestWithContext(attemptCtx, subject, body); err == nil {
-				err = checkResponse(m)
-			}
-			cancel()
+			m, err := c.requestOnce(ctx, subject, body, checkResponse)
 			if err == nil {
 				return m, wasRetried, nil
 			}
@@ -111,4 +108,15 @@ func (c *Conn) requestUntilAnswered(
 				lastFailure).WithHint("unibusctl cluster status")
 		}
 	}
+}
+
+// requestOnce makes one attempt at a NATS request, and returns the response if checkResponse accepts it.
+func (c *Conn) requestOnce(ctx context.Context, subject string, body []byte, checkResponse func(*nats.Msg) error) (*nats.Msg, error) {
+	ctx, cancel := context.WithTimeout(ctx, jetStreamAttemptTimeout)
+	defer cancel()
+	m, err := c.liveConn().nc.RequestWithContext(ctx, subject, body)
+	if err != nil {
+		return nil, err
+	}
+	return m, checkResponse(m)
 }

@@ -147,40 +147,59 @@ func (r *roomKeys) lookupEpoch(ctx context.Context, chargedTo bus.UserKey, epoch
 	if err := r.extendChainTo(ctx, epoch); err != nil {
 		return seal.Epoch{}, keyLookupError{err}
 	}
+
+	if _, hasKey := r.keysByEpoch[epoch]; !hasKey && epoch >= 1 {
+		if err := r.requestMissingKey(ctx, chargedTo, epoch); err != nil {
+			return seal.Epoch{}, keyLookupError{err}
+		}
+	}
+
 	key, hasKey := r.keysByEpoch[epoch]
+	if !hasKey {
+		return seal.Epoch{}, r.explainMissingKey(epoch)
+	}
+	return seal.Epoch{Roster: r.rosters.At(epoch), Key: key}, nil
+}
+
+// requestMissingKey asks the servers for the key of epoch, if the token bucket of chargedTo allows a request. The token
+// is spent only if the servers have no such key. Neither that nor an empty bucket is an error.
+func (r *roomKeys) requestMissingKey(ctx context.Context, chargedTo bus.UserKey, epoch uint64) error {
 	// If the epoch is known to exist, a missing key isn't the sender's fault. Charge a shared bucket instead, which has
 	// the zero key.
 	if epoch <= r.newestRoster().Epoch {
 		chargedTo = bus.UserKey{}
 	}
-
-	// If the key is missing, take a token and ask the servers.
-	if !hasKey && epoch >= 1 && r.allowKeyRequest(chargedTo) {
-		// Fetch everything after the newest known epoch, or from the wanted one if that is earlier.
-		err := r.refreshAfter(ctx, min(r.newestRoster().Epoch, epoch-1))
-		if err == nil {
-			err = r.extendChainTo(ctx, epoch) // if the cache was empty, the fetch may have begun at a later epoch
-		}
-		if err != nil {
-			r.rateLimits[chargedTo].tokens++ // give the token back, because the sender didn't cause this failure
-			return seal.Epoch{}, keyLookupError{err}
-		}
-		if key, hasKey = r.keysByEpoch[epoch]; hasKey {
-			r.rateLimits[chargedTo].tokens++ // give the token back, because the request was justified
-		} else {
-			// The token is spent. Restart the refill from now, or a slow request would earn the token for the next one.
-			r.rateLimits[chargedTo].updatedAt = r.userKeys.cfg.Now()
-		}
-	}
-	if hasKey {
-		return seal.Epoch{Roster: r.rosters.At(epoch), Key: key}, nil
+	if !r.allowKeyRequest(chargedTo) {
+		return nil
 	}
 
-	// There is no key for this user. Work out why.
+	err := r.fetchFromEpoch(ctx, epoch)
+	_, hasKey := r.keysByEpoch[epoch]
+	if err != nil || hasKey {
+		// Give the token back, because the sender didn't cause the failure, or the request was justified.
+		r.rateLimits[chargedTo].tokens++
+		return err
+	}
+
+	// The token is spent. Restart the refill from now, or a slow request would earn the token for the next one.
+	r.rateLimits[chargedTo].updatedAt = r.userKeys.cfg.Now()
+	return nil
+}
+
+// fetchFromEpoch fetches everything after the newest known epoch, or from the given one on if that is earlier.
+func (r *roomKeys) fetchFromEpoch(ctx context.Context, epoch uint64) error {
+	if err := r.refreshAfter(ctx, min(r.newestRoster().Epoch, epoch-1)); err != nil {
+		return err
+	}
+	return r.extendChainTo(ctx, epoch) // if the cache was empty, the fetch may have begun at a later epoch
+}
+
+// explainMissingKey returns the error that says why this user has no key for epoch.
+func (r *roomKeys) explainMissingKey(epoch uint64) error {
 	if roster := r.rosters.At(epoch); roster != nil {
 		me := r.userKeys.cfg.Identity.Key()
 		if _, isMember := roster.Member(me); !isMember {
-			return seal.Epoch{}, bus.E(bus.NotFound,
+			return bus.E(bus.NotFound,
 				"you have no key for epoch %d of room %s, because you weren't on the room's signed member list when that key was created",
 				epoch, r.roomID).
 				WithHint("to share earlier keys with you, a room owner runs: unibusctl room grant %s %s", r.roomID, me.NKey())
@@ -190,9 +209,9 @@ func (r *roomKeys) lookupEpoch(ctx context.Context, chargedTo bus.UserKey, epoch
 	// If the newest epoch was first seen only moments ago, this user's copy of its key may still be uploading.
 	if roster := r.newestRoster(); roster.Epoch == epoch && epoch > 0 &&
 		r.userKeys.cfg.Now().Sub(r.newestSeenAt) < keyUploadTimeout {
-		return seal.Epoch{}, r.errMissingKey(roster)
+		return r.errMissingKey(roster)
 	}
-	return seal.Epoch{}, bus.E(bus.Forbidden, "a message of room %s is encrypted for epoch %d, for which you have no key", r.roomID, epoch)
+	return bus.E(bus.Forbidden, "a message of room %s is encrypted for epoch %d, for which you have no key", r.roomID, epoch)
 }
 
 // tokenBucket rate limits the key requests that one sender can trigger.

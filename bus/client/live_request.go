@@ -104,12 +104,14 @@ func (r *Room) RequestMany(ctx context.Context, topic string, data []byte, opts 
 
 		// Send the request, and wait for the first response.
 		response, err := request.sendUntilDelivered(ctx)
+		for count := 1; ; count++ {
+			wantsMore := yield(response, err)
+			if !wantsMore || err != nil || count == opts.Max { // a Max of 0 is never reached
+				return
+			}
 
-		// The loop's condition yields the latest response or error, and its body fetches the next.
-		for count := 1; yield(response, err) && // false if the caller has stopped iterating
-			err == nil && // an error is the last value
-			count != opts.Max; count++ { // a Max of 0 is never reached
-			if response, err = request.nextResponse(ctx, opts.Idle); errors.Is(err, context.DeadlineExceeded) {
+			response, err = request.nextResponse(ctx, opts.Idle)
+			if errors.Is(err, context.DeadlineExceeded) {
 				return // after the first response, a timeout is the normal end
 			}
 		}

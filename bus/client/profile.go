@@ -123,15 +123,14 @@ func readProfile(dir string) (Profile, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return Profile{}, bus.E(bus.NotFound, "there is no profile %s: %w", p.Name, err).WithHint("unibusctl profile list")
 	}
-	if err == nil {
-		err = json.Unmarshal(data, &p)
-	}
-	if err == nil {
-		err = checkMisspelledKeys(data)
-	}
 	if err != nil {
-		return Profile{}, bus.E(bus.Invalid, "profile %s cannot be read: %w", p.Name, err).
-			WithHint("unibusctl profile use NAME, or --profile NAME")
+		return Profile{}, p.unreadableError(err)
+	}
+	if err := json.Unmarshal(data, &p); err != nil {
+		return Profile{}, p.unreadableError(err)
+	}
+	if err := checkMisspelledKeys(data); err != nil {
+		return Profile{}, p.unreadableError(err)
 	}
 
 	for _, file := range p.files() {
@@ -141,6 +140,11 @@ func readProfile(dir string) (Profile, error) {
 		}
 	}
 	return p, nil
+}
+
+func (p Profile) unreadableError(cause error) error {
+	return bus.E(bus.Invalid, "profile %s cannot be read: %w", p.Name, cause).
+		WithHint("unibusctl profile use NAME, or --profile NAME")
 }
 
 // checkMisspelledKeys rejects a profile in which one of the four required JSON keys is misspelled. Without that key, an
@@ -224,14 +228,10 @@ func (p Profile) Save() error {
 		}
 	}
 
-	data, err := json.MarshalIndent(stored, "", "  ")
-	if err == nil {
-		err = os.MkdirAll(p.Dir, 0o700)
+	if err := os.MkdirAll(p.Dir, 0o700); err != nil {
+		return bus.E(bus.Invalid, "profile %s cannot be written: %w", p.Name, err)
 	}
-	if err == nil {
-		err = safefile.Replace(filepath.Join(p.Dir, profileFile), append(data, '\n'))
-	}
-	if err != nil {
+	if err := safefile.ReplaceJSON(filepath.Join(p.Dir, profileFile), stored); err != nil {
 		return bus.E(bus.Invalid, "profile %s cannot be written: %w", p.Name, err)
 	}
 	return nil
@@ -241,14 +241,14 @@ func (p Profile) Save() error {
 // error if name is a directory path, which only UNIBUS_PROFILE can select.
 func SelectProfile(getenv func(string) string, name string) error {
 	dir, err := ProfileDir(getenv, name)
-	if err == nil && strings.ContainsRune(name, '/') {
-		err = bus.E(bus.Invalid, "can't select %s as the default profile: specify a profile name rather than a directory", name).
+	if err != nil {
+		return err
+	}
+	if strings.ContainsRune(name, '/') {
+		return bus.E(bus.Invalid, "can't select %s as the default profile: specify a profile name rather than a directory", name).
 			WithHint("export UNIBUS_PROFILE=%s", dir)
 	}
-	if err == nil {
-		_, err = readProfile(dir) // check that the profile exists and is valid
-	}
-	if err != nil {
+	if _, err := readProfile(dir); err != nil { // the profile must exist and be valid
 		return err
 	}
 

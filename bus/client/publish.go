@@ -158,31 +158,16 @@ func (r *Room) PublishAsync(ctx context.Context, o OutgoingMessage) *PublishFutu
 		return durable.PublishAsync(ctx, o)
 	}
 
-	// Validate the message.
 	future := &PublishFuture{
 		room: r, topic: o.Topic, conditional: o.IfLast != nil, hasCallerID: o.ID != "",
 		done: make(chan struct{}),
 	}
-	topic, m, err := r.buildMessage(o)
-	if err == nil {
-		err = r.conn.checkPublishTopic(ctx, r.id, topic)
-	}
-	if err == nil && future.conditional {
-		err = r.addCondition(ctx, m, topic, *o.IfLast)
-	}
+	topic, m, err := r.prepareMessage(ctx, o)
 	if err != nil {
 		future.complete(0, err)
 		return future
 	}
-
-	// Wait until the message may be in flight.
-	if r.isState {
-		err = r.lockTopic(ctx, future)
-	}
-	if err == nil {
-		err = r.acquireWindow(ctx, future)
-	}
-	if err != nil {
+	if err := r.awaitTurn(ctx, future); err != nil {
 		future.complete(0, bus.E(bus.Unavailable, "not sent: %w", err))
 		return future
 	}
@@ -533,6 +518,34 @@ func (r *Room) lowestUnacked() uint64 {
 		}
 	}
 	return r.oldestUnacked
+}
+
+// prepareMessage checks that o is valid and may be published, and returns its topic and its unencrypted NATS message,
+// including any condition.
+func (r *Room) prepareMessage(ctx context.Context, o OutgoingMessage) (topic string, m *nats.Msg, err error) {
+	topic, m, err = r.buildMessage(o)
+	if err != nil {
+		return "", nil, err
+	}
+	if err := r.conn.checkPublishTopic(ctx, r.id, topic); err != nil {
+		return "", nil, err
+	}
+	if o.IfLast != nil {
+		if err := r.addCondition(ctx, m, topic, *o.IfLast); err != nil {
+			return "", nil, err
+		}
+	}
+	return topic, m, nil
+}
+
+// awaitTurn waits until the message of future may be in flight.
+func (r *Room) awaitTurn(ctx context.Context, future *PublishFuture) error {
+	if r.isState {
+		if err := r.lockTopic(ctx, future); err != nil {
+			return err
+		}
+	}
+	return r.acquireWindow(ctx, future)
 }
 
 // buildMessage validates o, and returns its topic and the unencrypted NATS message for it.

@@ -151,7 +151,10 @@ func (c *Conn) retryDenied(ctx context.Context, id bus.RoomID, m *nats.Msg) erro
 	retry := newRetryBackoff()
 	started := time.Now()
 	for {
-		if err := cmp.Or(c.checkWriteDenied(id, started, true /* denied */), c.checkDeniedTopic(id, m)); err != nil {
+		if err := c.checkWriteDenied(id, started, true /* denied */); err != nil {
+			return err
+		}
+		if err := c.checkDeniedTopic(id, m); err != nil {
 			return err
 		}
 
@@ -187,9 +190,10 @@ func (c *Conn) publishAndWait(ctx context.Context, id bus.RoomID, m *nats.Msg) e
 // Publish does not resend it. To publish without waiting for the server, use Room.PublishAsync.
 func (c *Conn) Publish(ctx context.Context, room bus.RoomID, topic string, data []byte) error {
 	topic, err := bus.ParseTopic(topic)
-	if err == nil {
-		room, err = bus.ParseRoomID(string(room))
+	if err != nil {
+		return err
 	}
+	room, err = bus.ParseRoomID(string(room))
 	if err != nil {
 		return err
 	}
@@ -197,7 +201,10 @@ func (c *Conn) Publish(ctx context.Context, room bus.RoomID, topic string, data 
 	if slices.ContainsFunc(c.Rooms(), func(g bus.RoomGrant) bool { return g.Room == room && g.Encrypted }) {
 		return bus.E(bus.Invalid, "room %s is encrypted: use Conn.Room to publish to it", room)
 	}
-	if err := cmp.Or(c.checkPlaintextAllowed(room), c.checkPublishTopic(ctx, room, topic)); err != nil {
+	if err := c.checkPlaintextAllowed(room); err != nil {
+		return err
+	}
+	if err := c.checkPublishTopic(ctx, room, topic); err != nil {
 		return err
 	}
 

@@ -288,10 +288,10 @@ func (s *streamPool) upgrade(ctx context.Context, conn *tls.Conn, i int, node st
 	}
 
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, apiCluster.URLs()[i]+"/v1/line?"+query.Encode(), http.NoBody)
-	if err == nil {
-		err = apiCluster.Sign(req, i, sig.DigestOf(nil), "" /* any process */)
-	}
 	if err != nil {
+		return nil, nil, err
+	}
+	if err := apiCluster.Sign(req, i, sig.DigestOf(nil), "" /* any process */); err != nil {
 		return nil, nil, err
 	}
 	req.Header.Set("Connection", "Upgrade")
@@ -391,29 +391,21 @@ func (s *publishStream) resetReadDeadline() {
 // readAcks reads acks from the stream and passes each one to the sender of its message. When the stream ends, it fails
 // all waiting messages, closes the connection and returns the error.
 func (s *publishStream) readAcks(reader *bufio.Reader) error {
+	defer s.failWaitingAndClose()
+
 	var buf []byte
 	for {
 		frame, err := line.Read(reader, buf)
-		buf = frame[:0]
-		var ack line.Ack
-		if err == nil {
-			ack, err = line.ReadAck(frame)
-		}
-
-		s.mu.Lock()
 		if err != nil {
-			s.isClosed = true
-			for _, result := range s.waiting {
-				if result != nil { // nil if the sender has stopped waiting
-					result <- ackResult{err: errStreamLost}
-				}
-			}
-			clear(s.waiting)
-			s.mu.Unlock()
-			line.ForceClose(s.conn)
+			return err
+		}
+		buf = frame[:0]
+		ack, err := line.ReadAck(frame)
+		if err != nil {
 			return err
 		}
 
+		s.mu.Lock()
 		result := s.waiting[ack.ID]
 		delete(s.waiting, ack.ID)
 		if !line.HasBufferedFrame(reader) { // once per batch of acks is enough
@@ -441,4 +433,18 @@ func (s *publishStream) closeAfterFlush() {
 			_ = t.CloseWrite()
 		}
 	})
+}
+
+// failWaitingAndClose tells the senders of all unacknowledged messages that the stream is lost, and closes the connection.
+func (s *publishStream) failWaitingAndClose() {
+	s.mu.Lock()
+	s.isClosed = true
+	for _, result := range s.waiting {
+		if result != nil { // nil if the sender has stopped waiting
+			result <- ackResult{err: errStreamLost}
+		}
+	}
+	clear(s.waiting)
+	s.mu.Unlock()
+	line.ForceClose(s.conn)
 }

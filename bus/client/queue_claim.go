@@ -331,15 +331,10 @@ func (c *claim) attemptReport(ctx context.Context) (canRetry bool, err error) {
 	if jobResult.kind != resultAck || isRetry {
 		owned, err := c.checkOwnership(ctx)
 		switch {
-		// The leader shows a job as finished before it has replicated that. Only its response to the result is proof, so
-		// send it again, unless another worker may have been the one that finished the job.
-		case owned == ownershipJobFinished && jobResult.kind == resultAck:
-		case owned == ownershipJobFinished && isRetry && c.isCertainlyOwned(q.cachedSettings().ackWait):
 		case owned == ownershipJobUnknown && jobResult.kind == resultAck: // the queue that delivered the job is gone
 			c.close(true /* isReported */)
 			return false, nil
-		// An Ack is always sent, and a Nak or Term is if the job is still ours. Both go on below.
-		case jobResult.kind == resultAck, owned == ownershipHeld:
+		case c.maySend(jobResult, owned, isRetry):
 		case owned == ownershipUnknown: // the servers couldn't be asked
 			return c.classifyFailure(ctx, err)
 		default: // the job has gone to another worker, or is finished
@@ -351,18 +346,35 @@ func (c *claim) attemptReport(ctx context.Context) (canRetry bool, err error) {
 		return true, ctx.Err()
 	}
 
-	// Send the result.
+	if err := c.send(ctx, jobResult); err != nil {
+		return c.classifyFailure(ctx, err)
+	}
+	c.close(true /* isReported */)
+	return false, nil
+}
+
+// maySend reports whether sending r can't disturb another worker. isRetry says that r has been sent before.
+func (c *claim) maySend(r result, owned ownership, isRetry bool) bool {
+	if r.kind == resultAck || owned == ownershipHeld {
+		return true
+	}
+
+	// The leader shows a job as finished before it has replicated that. Only its response to the result is proof, so
+	// send it again, unless another worker may have been the one that finished the job.
+	return owned == ownershipJobFinished && isRetry && c.isCertainlyOwned(c.worker.queue.cachedSettings().ackWait)
+}
+
+// send sends r for the job's newest delivery, and records when it was first sent.
+func (c *claim) send(ctx context.Context, r result) error {
 	c.mu.Lock()
 	if c.resultSentAt.IsZero() {
 		c.resultSentAt = time.Now()
 	}
 	c.mu.Unlock()
+
+	q := c.worker.queue
 	subject := c.newestDelivery().ackSubject
-	if err := q.sendResult(ctx, subject, jobResult, func() error { return q.sendAck(ctx, subject, jobResult.body) }); err != nil {
-		return c.classifyFailure(ctx, err)
-	}
-	c.close(true /* isReported */)
-	return false, nil
+	return q.sendResult(ctx, subject, r, func() error { return q.sendAck(ctx, subject, r.body) })
 }
 
 // classifyFailure decides whether to retry after an attempt to report the job's result has failed. If the cause is

@@ -184,38 +184,21 @@ func (q *Queue) pull(ctx context.Context, statusChanged <-chan struct{}, jobsWan
 		return errPullInterrupted
 	}
 
-	// receive handles one reply. A job is delivered and counts down jobsWanted. Anything else is the server's final
-	// status, and sets endReason.
-	began := time.Now()
-	endReason := errPullUnanswered // the default, if nothing sets another
-	receive := func(m *nats.Msg) (wantsMore bool) {
-		// notBefore is the earliest time at which the server can have sent the job, and so have started its ack timer.
-		notBefore := time.Now()
-		if elapsedIncludingSuspend(began) > expiry+pullGrace { // this process was paused, so the job may have been sent much earlier
-			notBefore = began
-		}
-
-		job := q.newJob(m, notBefore)
-		if job == nil {
-			endReason = parsePullStatus(m.Header)
-			return false
-		}
-		deliver(job)
-		jobsWanted--
-		return jobsWanted > 0
+	p := &pullRequest{
+		queue: q, deliver: deliver, jobsWanted: jobsWanted, began: time.Now(), timeout: expiry + pullGrace,
+		endReason: errPullUnanswered,
 	}
 
 	// Send the request, and handle replies until it ends.
 	request := fmt.Appendf(nil, `{"batch":%d,"expires":%d}`, jobsWanted, expiry)
-	keepWaiting := nc.PublishRequest(protocol.JetStreamPrefix(q.room.conn.key)+".CONSUMER.MSG.NEXT."+q.subject(),
-		sub.Subject, request) == nil
-	lostTimer := time.After(expiry + pullGrace) // fires if neither the jobs nor a status arrive
-	for keepWaiting {
+	sendErr := nc.PublishRequest(protocol.JetStreamPrefix(q.room.conn.key)+".CONSUMER.MSG.NEXT."+q.subject(), sub.Subject, request)
+	lostTimer := time.After(p.timeout) // fires if neither the jobs nor a status arrive
+	for keepWaiting := sendErr == nil; keepWaiting; {
 		select {
 		case m := <-arrived:
-			keepWaiting = receive(m)
+			keepWaiting = p.receive(m)
 		case <-statusChanged:
-			endReason = errPullInterrupted
+			p.endReason = errPullInterrupted
 			keepWaiting = false
 		case <-lostTimer:
 			keepWaiting = false
@@ -227,17 +210,45 @@ func (q *Queue) pull(ctx context.Context, statusChanged <-chan struct{}, jobsWan
 
 	// Handle any jobs that have already arrived.
 	_ = sub.Unsubscribe() // fails only if the connection is closed or the subscription is drained
-	for jobsWanted > 0 && len(arrived) > 0 {
-		receive(<-arrived)
+	for p.jobsWanted > 0 && len(arrived) > 0 {
+		p.receive(<-arrived)
 	}
 
-	if jobsWanted == 0 {
+	if p.jobsWanted == 0 {
 		return nil
 	}
-	if endReason == nil { // the request expired; don't send the next one too soon
-		pace.Sleep(ctx, minPullInterval-time.Since(began))
+	if p.endReason == nil { // the request expired; don't send the next one too soon
+		pace.Sleep(ctx, minPullInterval-time.Since(p.began))
 	}
-	return endReason
+	return p.endReason
+}
+
+// pullRequest tracks the replies to one JetStream pull request.
+type pullRequest struct {
+	queue      *Queue
+	deliver    func(*Job)
+	jobsWanted int // how many more jobs may arrive
+	began      time.Time
+	timeout    time.Duration // the last reply should arrive within this time
+	endReason  error         // why the request ended early; nil if it expired normally
+}
+
+// receive handles one reply, which is either a job or the server's final status.
+func (p *pullRequest) receive(m *nats.Msg) (wantsMore bool) {
+	// notBefore is the earliest time at which the server can have sent the job, and so have started its ack timer.
+	notBefore := time.Now()
+	if elapsedIncludingSuspend(p.began) > p.timeout { // this process was paused, so the job may have been sent much earlier
+		notBefore = p.began
+	}
+
+	job := p.queue.newJob(m, notBefore)
+	if job == nil {
+		p.endReason = parsePullStatus(m.Header)
+		return false
+	}
+	p.deliver(job)
+	p.jobsWanted--
+	return p.jobsWanted > 0
 }
 
 // drainPull withdraws a pull request, and waits for the jobs that the server has already sent, because each of them has

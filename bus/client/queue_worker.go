@@ -214,55 +214,59 @@ func (w *worker) accept(job *Job) {
 	w.mu.Unlock()
 
 	w.accepted++
-	w.handlerSlots <- struct{}{} // w.handle frees the slot and calls w.handlers.Done
+	w.handlerSlots <- struct{}{}
 	w.handlers.Add(1)
+	runHandler := func() {
+		defer w.handlers.Done()
+		defer func() { <-w.handlerSlots }()
+		defer jobClaim.endHandling()
+		if previous != nil {
+			<-previous.handlerDone // the handler of the earlier delivery may still run after its Nak
+		}
+		w.handle(jobClaim)
+	}
+
 	w.reporters.Go(func() {
 		defer w.forget(jobClaim)
-		w.handle(jobClaim, previous)
+		runHandler()
 		if err := jobClaim.reportPendingResult(w.reportCtx); err != nil && w.callbacks.OnUnreported != nil {
 			w.callbacks.OnUnreported(job, err)
 		}
 	})
 }
 
-// handle runs the application's handler for one job, in a goroutine of its own. c is the claim, which tracks this
-// worker's hold on the job. previous is the claim of an earlier delivery of the same job, or nil. The handler is
-// skipped if the job has meanwhile gone to another worker, or if this worker is stopping.
-func (w *worker) handle(c, previous *claim) {
-	// The code that started this goroutine has counted it, taken a handler slot and opened the claim. Undo all three at
-	// the end.
-	defer w.handlers.Done()
-	defer func() { <-w.handlerSlots }()
-	defer c.endHandling()
-
-	if previous != nil {
-		<-previous.handlerDone // the handler of the earlier delivery may still run after its Nak
-	}
-
+// handle runs the application's handler for the job that this worker has claimed. The handler is skipped if the job has
+// meanwhile gone to another worker, or if this worker is stopping.
+func (w *worker) handle(c *claim) {
 	// If this process was paused while the job arrived, another worker may have it by now. If the check fails, the
 	// answer is "unknown" and the job runs. reportCtx is the last of the worker's contexts to end, so the check also
 	// works during a shutdown.
-	job := c.job
-	if owned, _ := c.checkOwnership(w.reportCtx); owned == ownershipMaybeLost || owned.isOver() {
+	owned, _ := c.checkOwnership(w.reportCtx)
+	if owned == ownershipMaybeLost || owned.isOver() {
 		return
 	}
 
-	// runCtx ends when the worker is told to stop. Hand the job back then, unless this is its last delivery, which a
-	// Nak would turn into a dead letter.
-	if w.runCtx.Err() != nil && !job.mayBeLastDelivery(w.reportCtx) {
+	// A stopping worker hands the job back, unless this is its last delivery, which a Nak would turn into a dead letter.
+	isStopping := w.runCtx.Err() != nil
+	if isStopping && !c.job.mayBeLastDelivery(w.reportCtx) {
 		c.setResultIfOpen(result{kind: resultNak, body: "-NAK"})
 		return
 	}
 
-	// The job's context isn't canceled when the worker is told to stop, but only when the grace period (graceCtx) ends.
-	// Again, a last delivery is left to finish.
+	w.callHandler(c.job)
+}
+
+// callHandler calls the application's handler for job. The job's context isn't canceled when the worker is told to stop,
+// but only when the grace period ends. Even then, a last delivery is left to finish.
+func (w *worker) callHandler(job *Job) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(w.runCtx))
 	defer cancel()
-	defer context.AfterFunc(w.graceCtx, func() { // the deferred call unregisters this callback
+	stopWatchingGrace := context.AfterFunc(w.graceCtx, func() {
 		if !job.mayBeLastDelivery(ctx) {
 			cancel()
 		}
-	})()
+	})
+	defer stopWatchingGrace()
 
 	job.ctx = ctx
 	w.handler(job)

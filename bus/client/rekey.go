@@ -76,7 +76,7 @@ func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (RekeyR
 		roundOptions.Force = mustForce
 		roundOptions.preAdmitted = preAdmitted
 
-		// Case 1: the current epoch is sufficient. We're done as soon as we have its key.
+		// If the current epoch is sufficient, we're done as soon as we have its key.
 		if !r.needsNewEpoch(current, roundOptions) {
 			_, isMember := current.Member(k.cfg.Identity.Key())
 			if _, hasKey := r.keysByEpoch[current.Epoch]; isMember && !hasKey {
@@ -93,7 +93,7 @@ func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (RekeyR
 			}, nil
 		}
 
-		// Case 2: create the next epoch and upload it.
+		// Create the next epoch and upload it.
 		next, err := r.nextEpoch(ctx, current, roundOptions)
 		if err != nil {
 			return RekeyResult{}, err
@@ -111,21 +111,26 @@ func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (RekeyR
 			return RekeyResult{}, err
 		}
 
-		if roundOptions.Appointment != nil { // this user has just accepted the appointment, and needs no alert about it
-			if err := r.recordOwnAppointment(next.Epoch); err != nil {
-				return RekeyResult{}, err
-			}
-		}
-		if err := r.adoptEpoch(ctx, next); err != nil {
+		return r.finishRekey(ctx, current, next, roundOptions)
+	}
+}
+
+// finishRekey begins to use next, the epoch that this user has just uploaded to follow previous, and describes it.
+func (r *roomKeys) finishRekey(ctx context.Context, previous *seal.Roster, next *signedEpoch, o RekeyOptions) (RekeyResult, error) {
+	if o.Appointment != nil { // this user has just accepted the appointment, and needs no alert about it
+		if err := r.recordOwnAppointment(next.Epoch); err != nil {
 			return RekeyResult{}, err
 		}
-
-		changes := append([]seal.Difference{}, next.Differences(current)...)
-		return RekeyResult{
-			Room: id, Epoch: next.Epoch, Members: len(next.Members), Changes: changes,
-			Number: seal.RoomFingerprint(next.Roster),
-		}, nil
 	}
+	if err := r.adoptEpoch(ctx, next); err != nil {
+		return RekeyResult{}, err
+	}
+
+	changes := append([]seal.Difference{}, next.Differences(previous)...)
+	return RekeyResult{
+		Room: r.roomID, Epoch: next.Epoch, Members: len(next.Members), Changes: changes,
+		Number: seal.RoomFingerprint(next.Roster),
+	}, nil
 }
 
 // needsNewEpoch reports whether Rekey has to create a new epoch (key generation). current is the signed member list of

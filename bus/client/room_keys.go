@@ -55,13 +55,14 @@ func (k *Keys) RoomStatus(ctx context.Context, id bus.RoomID) (RoomKeyStatus, er
 // unlock.
 func (k *Keys) lockAndRefresh(ctx context.Context, id bus.RoomID) (*roomKeys, error) {
 	r := k.keysForRoom(id)
-	err := r.lock(ctx)
-	if err == nil { // keep the lock only on success
-		if err = r.refresh(ctx); err != nil {
-			r.unlock()
-		}
+	if err := r.lock(ctx); err != nil {
+		return nil, err
 	}
-	return r, err
+	if err := r.refresh(ctx); err != nil {
+		r.unlock()
+		return nil, err
+	}
+	return r, nil
 }
 
 // keysForRoom returns the key cache of room id, and creates it on first use.
@@ -270,14 +271,15 @@ func (r *roomKeys) fetchEpochsAfter(ctx context.Context, afterEpoch uint64, trus
 		// A client that has never seen the room must take its first roster on trust anyway, so it can skip a long
 		// history and verify that later. The servers suggest an epoch to start at (Begin). If that saves pages, start
 		// over from there. The new call has a nonzero afterEpoch, so it can't get here again.
-		if len(chain) == 0 && trusted.Epoch == 0 && afterEpoch == 0 && // the room is new to this client
-			page.Next > 0 && // there is another page, which begins after epoch Next
-			page.Begin > page.Next { // and the suggested start is later still
+		isNewRoom := len(chain) == 0 && trusted.Epoch == 0 && afterEpoch == 0
+		savesPages := page.Next > 0 && page.Begin > page.Next // the next page would begin after epoch Next
+		if isNewRoom && savesPages {
 			return r.fetchEpochsAfter(ctx, page.Begin-1, trusted)
 		}
 
 		for _, e := range page.Epochs {
-			if chain, err = r.verifyAndAppend(chain, page.Creator, e, afterEpoch); err != nil {
+			chain, err = r.verifyAndAppend(chain, page.Creator, e, afterEpoch)
+			if err != nil {
 				return r.raiseAlertFor(err)
 			}
 			envelopes[e.Epoch] = e.Envelope
@@ -442,15 +444,7 @@ func (r *roomKeys) openEnvelopes(
 			continue
 		}
 
-		var key seal.Key
-		var private *seal.PrivateKey
-		keyNumber, err := seal.EnvelopeKeyNumber(envelopes[epoch])
-		if err == nil {
-			private, err = privateKey(keyNumber)
-		}
-		if err == nil {
-			key, err = seal.OpenEnvelope(envelopes[epoch], private, r.rosters.At(epoch), r.newestRoster())
-		}
+		key, err := r.openEnvelope(epoch, envelopes[epoch], privateKey)
 		if err != nil {
 			r.userKeys.raiseAlert(r.roomID, alertUser, err) // continue without this key
 			continue
@@ -458,4 +452,19 @@ func (r *roomKeys) openEnvelopes(
 		keys[epoch] = key
 	}
 	return keys
+}
+
+// openEnvelope decrypts the room key of one epoch, and checks it against that epoch's roster (signed member list).
+func (r *roomKeys) openEnvelope(
+	epoch uint64, envelope []byte, privateKey func(keyNumber uint64) (*seal.PrivateKey, error),
+) (seal.Key, error) {
+	keyNumber, err := seal.EnvelopeKeyNumber(envelope)
+	if err != nil {
+		return seal.Key{}, err
+	}
+	private, err := privateKey(keyNumber)
+	if err != nil {
+		return seal.Key{}, err
+	}
+	return seal.OpenEnvelope(envelope, private, r.rosters.At(epoch), r.newestRoster())
 }

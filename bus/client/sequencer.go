@@ -25,6 +25,7 @@ type sequencer struct {
 	restoreChecksLeft int                // how many more times to check whether the room was restored
 	stats             SubscriptionStats
 	handlerTime       time.Duration // time spent in the handler
+	suspectedGap      uint64        // the sequence number that a fetched page last lacked
 
 	// suspectedSeq and suspectedStoredAt are the values of nextSeq and lastStoredAt when a restore from a backup was
 	// first suspected. The check uses these values, because messages delivered since then may come from the restored
@@ -67,11 +68,7 @@ func (r *RoomSubscription) newSequencer(ctx, runCtx context.Context) (*sequencer
 		s.handlerTime += time.Since(began)
 	})
 
-	api := r.room.conn.cfg.API
-	room := r.room.id
 	from := r.opts.From
-
-	// Convert a start time to a sequence number.
 	if from.kind == fromTime {
 		seq, _, err := r.room.Cursor(ctx, from)
 		if err != nil {
@@ -80,79 +77,19 @@ func (r *RoomSubscription) newSequencer(ctx, runCtx context.Context) (*sequencer
 		from = FromSequence(seq)
 	}
 
-	switch from.kind {
-	case fromStart: // start at the oldest stored message, or at a lost range before it, so that the loss is reported
-		s.nextSeq = 1
-		page, err := api.fetchMessages(ctx, room, MessageQuery{Limit: 1})
-		if err != nil {
-			return nil, err
-		}
-		s.nextSeq += page.ExpiredTo // ExpiredTo is the last sequence of a room that is now empty
-		if len(page.Messages) > 0 {
-			s.nextSeq = page.Messages[0].Seq // earlier messages are no longer stored
-			if len(page.Lost) > 0 {
-				s.nextSeq = max(1, min(s.nextSeq, page.Lost[0].First))
-			}
-		}
-
-	case fromSequence:
-		// This reads the lookBackMessages messages before from.seq, or all of them if there are fewer. The min keeps
-		// the unsigned subtraction from wrapping around.
-		fetchBeforeStart := func() ([]bus.StoredMessage, error) {
-			page, _, err := api.Messages(ctx, room,
-				MessageQuery{After: from.seq - 1 - min(from.seq-1, lookBackMessages), Limit: lookBackMessages})
-			return page, err
-		}
-		page, err := fetchBeforeStart()
-		s.nextSeq = from.seq
-		s.lastStoredAt = from.at
-		// A saved cursor has the time of the last message that was read (from.at). If that message is still there, the
-		// room wasn't restored. Otherwise ask the API, because timestamps alone prove nothing when the clocks of two
-		// leaders differ.
-		if err == nil && !from.at.IsZero() &&
-			!slices.ContainsFunc(page, func(m bus.StoredMessage) bool { return m.Time.Equal(from.at) }) {
-			s.suspectRestore(1 /* checks */)
-
-			// After a restore, checkRestored moves s.nextSeq back. Adopt that as the start, and read the messages
-			// before it instead.
-			if _, err = s.checkRestored(ctx); err == nil && s.nextSeq != from.seq {
-				from.seq = s.nextSeq
-				page, err = fetchBeforeStart()
-			}
-		}
-
-		// A start position without a time can't be checked that way. If the page stops short of it, check that the room
-		// has got that far.
-		if err == nil && from.at.IsZero() && endsBefore(page, from.seq-1) {
-			// The page may just have been cut short by large messages or a slow node. So don't rely on the time of its
-			// last message: the ones between that and the start are newer, and would look like those of a restored
-			// room.
-			var newestAt time.Time
-			newestAt, err = r.room.checkSeqReached(ctx, from.seq-1)
-			s.lastStoredAt = cmp.Or(newestAt, time.Now())
-		}
-		if err != nil {
-			return nil, err
-		}
-		s.nextSeq = from.seq
-		s.recordEarlier(page)
-
+	var err error
+	switch {
+	case from.kind == fromStart:
+		err = s.startAtOldest(ctx)
+	case from.kind == fromSequence && from.at.IsZero():
+		err = s.startAtSequence(ctx, from.seq)
+	case from.kind == fromSequence:
+		err = s.startAtCursor(ctx, from.seq, from.at)
 	default: // fromNow
-		limit := lookBackMessages
-		if s.isTopicRestricted() { // the sender's order isn't restored for such a member, so there's no need to look back
-			limit = 1
-		}
-		page, last, err := api.Messages(ctx, room, MessageQuery{Newest: true, Limit: limit})
-		if err != nil {
-			return nil, err
-		}
-		s.nextSeq = last + 1
-		s.recordEarlier(page)
-		// A lagging replica leaves out the newest messages. Record the current time instead of theirs, or they would
-		// later look like messages of a restored room.
-		if endsBefore(page, last) && !s.isTopicRestricted() {
-			s.recordStoredAt(time.Now())
-		}
+		err = s.startAfterNewest(ctx)
+	}
+	if err != nil {
+		return nil, err
 	}
 
 	s.highestSeq = s.nextSeq - 1
@@ -160,6 +97,109 @@ func (r *RoomSubscription) newSequencer(ctx, runCtx context.Context) (*sequencer
 		s.lastStoredAt = time.Now()
 	}
 	return s, nil
+}
+
+// startAtOldest positions s at the oldest stored message, or at a lost range before it, so that the loss is reported.
+func (s *sequencer) startAtOldest(ctx context.Context) error {
+	room := s.sub.room
+	page, err := room.conn.cfg.API.fetchMessages(ctx, room.id, MessageQuery{Limit: 1})
+	if err != nil {
+		return err
+	}
+	if len(page.Messages) == 0 {
+		s.nextSeq = page.ExpiredTo + 1 // ExpiredTo is the last sequence of a room that is now empty
+		return nil
+	}
+
+	s.nextSeq = page.Messages[0].Seq // earlier messages are no longer stored
+	if len(page.Lost) > 0 {
+		s.nextSeq = max(1, min(s.nextSeq, page.Lost[0].First))
+	}
+	return nil
+}
+
+// startAtCursor positions s at a saved cursor: seq, and lastReadAt, the time of the last message that was read. If the
+// room has been restored since, it positions s at the first message after the restore.
+func (s *sequencer) startAtCursor(ctx context.Context, seq uint64, lastReadAt time.Time) error {
+	page, err := s.fetchBefore(ctx, seq)
+	if err != nil {
+		return err
+	}
+	s.nextSeq = seq
+	s.lastStoredAt = lastReadAt
+
+	// If the last message that was read is still there, the room wasn't restored. Otherwise ask the API, because
+	// timestamps alone prove nothing when the clocks of two leaders differ.
+	isLastReadStored := slices.ContainsFunc(page, func(m bus.StoredMessage) bool { return m.Time.Equal(lastReadAt) })
+	if !isLastReadStored {
+		s.suspectRestore(1 /* checks */)
+		isRestored, err := s.checkRestored(ctx)
+		if err != nil {
+			return err
+		}
+		if isRestored { // s.nextSeq has moved back, so read the messages before that instead
+			page, err = s.fetchBefore(ctx, s.nextSeq)
+			if err != nil {
+				return err
+			}
+		}
+	}
+
+	s.recordEarlier(page)
+	return nil
+}
+
+// startAtSequence positions s at seq. Without a time, a restore can't be detected, so it only checks that the room has
+// got that far.
+func (s *sequencer) startAtSequence(ctx context.Context, seq uint64) error {
+	page, err := s.fetchBefore(ctx, seq)
+	if err != nil {
+		return err
+	}
+
+	if endsBefore(page, seq-1) {
+		// The page may just have been cut short by large messages or a slow node. So don't rely on the time of its last
+		// message: the ones between that and the start are newer, and would look like those of a restored room.
+		newestAt, err := s.sub.room.checkSeqReached(ctx, seq-1)
+		if err != nil {
+			return err
+		}
+		s.lastStoredAt = cmp.Or(newestAt, time.Now())
+	}
+
+	s.nextSeq = seq
+	s.recordEarlier(page)
+	return nil
+}
+
+// fetchBefore reads the lookBackMessages messages before seq, or all of them if there are fewer.
+func (s *sequencer) fetchBefore(ctx context.Context, seq uint64) ([]bus.StoredMessage, error) {
+	room := s.sub.room
+	after := seq - 1 - min(seq-1, lookBackMessages) // the min keeps the unsigned subtraction from wrapping around
+	page, _, err := room.conn.cfg.API.Messages(ctx, room.id, MessageQuery{After: after, Limit: lookBackMessages})
+	return page, err
+}
+
+// startAfterNewest positions s at the next message that the room will store.
+func (s *sequencer) startAfterNewest(ctx context.Context) error {
+	limit := lookBackMessages
+	if s.isTopicRestricted() { // the sender's order isn't restored for such a member, so there's no need to look back
+		limit = 1
+	}
+	room := s.sub.room
+	page, last, err := room.conn.cfg.API.Messages(ctx, room.id, MessageQuery{Newest: true, Limit: limit})
+	if err != nil {
+		return err
+	}
+	s.nextSeq = last + 1
+	s.recordEarlier(page)
+
+	// A lagging replica leaves out the newest messages. Record the current time instead of theirs, or they would later
+	// look like messages of a restored room.
+	if endsBefore(page, last) && !s.isTopicRestricted() {
+		s.recordStoredAt(time.Now())
+	}
+	return nil
 }
 
 // endsBefore reports whether page has neither message seq nor a later one.
@@ -232,79 +272,40 @@ const (
 //
 //   - A message is known to be missing, because a later one has arrived, or the room's feed has announced a higher
 //     sequence number.
-//   - The newest messages may have been missed, which nothing would reveal (fetchToEnd).
+//   - The newest messages may have been missed, which nothing would reveal (fetchPlan.toEnd).
 //   - The room may have been restored from a backup, which takes one or more checks (restoreChecksLeft).
 func (r *RoomSubscription) deliveryLoop(ctx context.Context, s *sequencer) {
-	var retryTimer <-chan time.Time                  // set while backing off; nil if a fetch may be made at once
-	failures := 0                                    // consecutive fetches that failed or left a gap
-	suspectedGap := uint64(0)                        // state that fetchMissing keeps between calls
-	fetchToEnd := r.opts.From.kind != fromNow        // catch up at once, because earlier messages may exist
-	connectCount := r.room.conn.state().connectCount // to notice reconnects
+	plan := &fetchPlan{toEnd: r.opts.From.kind != fromNow} // catch up at once, because earlier messages may exist
+	connectCount := r.room.conn.state().connectCount       // to notice reconnects
 	drainRequested := r.drainRequested
-	isDraining := false
 
 	for {
 		// After a reconnect, read to the end of the room. The messages missed in the outage may be the newest, so that
-		// no later one would reveal the gap.
+		// no later one would reveal the gap. The room may also have been restored from a backup meanwhile.
 		state := r.room.conn.state()
 		if state.connectCount > connectCount {
 			connectCount = state.connectCount
-			fetchToEnd = true
-
-			// The room may also have been restored from a backup during the outage, so schedule one check for that.
+			plan.toEnd = true
 			s.suspectRestore(1 /* checks */)
 		}
 
 		s.processBuffered()
-		needsFetch := fetchToEnd || s.hasMissing() || s.restoreChecksLeft > 0
-		if needsFetch && retryTimer == nil {
-			isCaughtUp, err := s.fetchMissing(fetchToEnd, &suspectedGap)
-			switch {
-			case ctx.Err() != nil:
+		needsFetch := plan.toEnd || s.hasMissing() || s.restoreChecksLeft > 0
+		if needsFetch && plan.retryTimer == nil {
+			isCaughtUp, err := s.fetchMissing(plan.toEnd)
+			if ctx.Err() != nil {
 				return
-			case isDraining && err != nil && bus.CodeOf(err) != bus.Unavailable:
-				// The servers reject the fetch, so the drain could never finish. Give up on the remaining messages.
-				fetchToEnd = false
-				s.highestSeq = s.nextSeq - 1 // forget that later messages exist
-			case err == nil && !isCaughtUp && len(s.pending) == 0 && failures > maxAnnouncedFetchFailures:
-				// The fetches work, but a message that was only announced has never turned up, and no later one is
-				// waiting for it. Stop expecting it.
-				s.highestSeq = s.nextSeq - 1
-				fetchToEnd = false
-				failures = 0
-			// The fetch failed, or a message is still missing. Back off and try again, with a different limit on the
-			// delay if the servers rejected the request.
-			case err != nil || !isCaughtUp:
-				failures++
-				maxRounds := maxFetchBackoffRounds
-				if err != nil && bus.CodeOf(err) != bus.Unavailable {
-					maxRounds = maxRejectedBackoffRounds
-				}
-				retryTimer = time.After(backoffAfter(min(failures, maxRounds)))
-			default: // caught up
-				fetchToEnd = false
-				failures = 0
-				if s.restoreChecksLeft > 0 { // space out the remaining checks
-					retryTimer = time.After(backoffAfter(maxRestoreChecks - s.restoreChecksLeft))
-				}
 			}
+			s.planNextFetch(plan, isCaughtUp, err)
 		}
 
 		// Deliver the messages that have waited too long for their sender's earlier ones. heldTimer is nil if no
 		// message is still held back.
 		heldTimer := s.expireHeld()
-		interval := gapCheckInterval
+		r.sequencerStats.Store(s.copyStats()) // for other goroutines
 
-		// A member who is restricted to some topics gets no announcements, so check for missed messages more often.
-		if s.isTopicRestricted() {
-			interval /= 3
-		}
-
-		// Publish a copy of the statistics for other goroutines.
-		r.sequencerStats.Store(s.copyStats())
-
-		// A drain is finished once everything has been fetched and delivered.
-		if isDraining && !fetchToEnd && heldTimer == nil && !s.hasMissing() {
+		isAllDelivered := !plan.toEnd && heldTimer == nil && !s.hasMissing()
+		if plan.isDraining && isAllDelivered {
 			close(r.drained)
 			return
 		}
@@ -314,20 +315,67 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, s *sequencer) {
 			return
 		case <-drainRequested:
 			drainRequested = nil // handle it only once
-			isDraining = true
-			fetchToEnd = true
-			retryTimer = nil
+			plan.isDraining = true
+			plan.toEnd = true
+			plan.retryTimer = nil
 		case <-r.feed.ready:
 		case <-r.inner.filtersChanged: // the NATS subscription has missed messages on the new topics
-			fetchToEnd = true
+			plan.toEnd = true
 		case <-state.changed:
-		case <-retryTimer:
-			retryTimer = nil
-		case <-time.After(pace.Jitter(interval)): // the periodic check for missed messages
-			fetchToEnd = true
+		case <-plan.retryTimer:
+			plan.retryTimer = nil
+		case <-time.After(pace.Jitter(s.checkInterval())): // the periodic check for missed messages
+			plan.toEnd = true
 		case <-heldTimer:
 		}
 	}
+}
+
+// fetchPlan says when, and how far, a subscription next fetches messages from the API.
+type fetchPlan struct {
+	toEnd      bool             // read up to the room's newest message, even if none is known to be missing
+	retryTimer <-chan time.Time // set while backing off; nil if a fetch may be made at once
+	failures   int              // consecutive fetches that failed or left a gap
+	isDraining bool
+}
+
+// planNextFetch updates plan with the results of fetchMissing. It gives up on messages that can't be fetched.
+func (s *sequencer) planNextFetch(plan *fetchPlan, isCaughtUp bool, err error) {
+	isRejected := err != nil && bus.CodeOf(err) != bus.Unavailable
+	isOnlyAnnounced := err == nil && !isCaughtUp && len(s.pending) == 0
+
+	switch {
+	case isRejected && plan.isDraining:
+		// The drain could never finish, so forget that later messages exist.
+		s.highestSeq = s.nextSeq - 1
+		plan.toEnd = false
+	case isOnlyAnnounced && plan.failures > maxAnnouncedFetchFailures:
+		// The fetches work, but a message that was only announced has never turned up, and no later one is waiting for
+		// it. Stop expecting it.
+		s.highestSeq = s.nextSeq - 1
+		plan.toEnd = false
+		plan.failures = 0
+	case isRejected:
+		plan.failures++
+		plan.retryTimer = time.After(backoffAfter(min(plan.failures, maxRejectedBackoffRounds)))
+	case err != nil || !isCaughtUp:
+		plan.failures++
+		plan.retryTimer = time.After(backoffAfter(min(plan.failures, maxFetchBackoffRounds)))
+	default: // caught up
+		plan.toEnd = false
+		plan.failures = 0
+		if s.restoreChecksLeft > 0 { // space out the remaining checks
+			plan.retryTimer = time.After(backoffAfter(maxRestoreChecks - s.restoreChecksLeft))
+		}
+	}
+}
+
+// checkInterval returns how often to check for missed messages.
+func (s *sequencer) checkInterval() time.Duration {
+	if s.isTopicRestricted() { // such a member gets no announcements
+		return gapCheckInterval / 3
+	}
+	return gapCheckInterval
 }
 
 // copyStats returns the counts of the sequencer and its reorderer together.
@@ -441,30 +489,10 @@ func (s *sequencer) expireHeld() <-chan time.Time {
 // brings no progress. isCaughtUp is false if some message is still missing.
 //
 // If a page skips a sequence number, another node may still have that message. So the first time, fetchMissing only
-// notes the number in *suspectedGap and returns. If the next call finds the same gap, it reports the message as lost.
-func (s *sequencer) fetchMissing(toEnd bool, suspectedGap *uint64) (isCaughtUp bool, err error) {
+// notes the number in s.suspectedGap and returns. If the next call finds the same gap, it reports the message as lost.
+func (s *sequencer) fetchMissing(toEnd bool) (isCaughtUp bool, err error) {
 	for {
-		// Fetch the next page. On error it is empty, and err is returned below.
-		ctx, cancel := context.WithTimeout(s.ctx, fetchTimeout)
-		page, err := s.sub.room.conn.cfg.API.fetchMessages(ctx, s.sub.room.id,
-			MessageQuery{After: s.nextSeq - 1, Limit: fetchPageSize})
-		cancel()
-
-		// Having to fetch messages means that something was missed, and that could include a restore of the room from a
-		// backup. The sequence numbers would then have changed meaning, so check for that before accepting the page.
-		if len(page.Messages) > 0 && s.nextSeq > 1 {
-			// A member who is restricted to some topics (Filtered) also fetches when nothing was missed, because other
-			// topics leave gaps. For them, skip the check if the page's first message did arrive over NATS.
-			if _, wasReceived := s.pending[page.Messages[0].Seq]; !wasReceived || !page.Filtered {
-				s.suspectRestore(1 /* checks */)
-			}
-		}
-		if err == nil && s.restoreChecksLeft > 0 {
-			var restored bool
-			if restored, err = s.checkRestored(s.ctx); restored {
-				continue // the position has been rewound, so fetch again
-			}
-		}
+		page, err := s.fetchNextPage()
 		if err != nil {
 			return false, err
 		}
@@ -491,39 +519,11 @@ func (s *sequencer) fetchMissing(toEnd bool, suspectedGap *uint64) (isCaughtUp b
 			continue
 		}
 
-		// Deliver the page's messages, and account for the sequence numbers in between. page.Hidden lists the deleted
-		// ones.
-		for _, stored := range page.Messages {
-			s.skipDeleted(&page.Hidden)
-			if stored.Seq < s.nextSeq {
-				continue
-			}
-			if page.State { // in a state room, the absent messages were replaced by newer ones
-				s.skipSilentlyTo(stored.Seq)
-			}
-
-			// Messages are missing before this one. Retry the first time, and report them as lost the second time.
-			if stored.Seq > s.nextSeq {
-				if *suspectedGap != s.nextSeq {
-					*suspectedGap = s.nextSeq
-					return false, nil
-				}
-				s.skipAbsent(&page, stored.Seq)
-				if stored.Seq < s.nextSeq { // it had also arrived over NATS, and was delivered while skipping
-					continue
-				}
-			}
-			s.dropPending(stored.Seq)
-			s.stats.Fetched++
-			s.deliver(messageFromStored(s.sub.room.id, stored))
-			if s.ctx.Err() != nil {
-				return false, s.ctx.Err()
-			}
+		if isComplete := s.deliverPage(&page); !isComplete {
+			return false, s.ctx.Err() // nil if it stopped at a suspected gap
 		}
 
-		// Account for deleted and expired messages after the last one. Stop if the page brought nothing new.
-		s.skipDeleted(&page.Hidden)
-		s.skipAbsent(&page, page.ExpiredTo+1)
+		// Stop if the page brought nothing new.
 		if s.nextSeq == startSeq && len(page.Messages) == 0 {
 			return !s.hasMissing(), nil
 		}
@@ -534,6 +534,75 @@ func (s *sequencer) fetchMissing(toEnd bool, suspectedGap *uint64) (isCaughtUp b
 			return true, nil
 		}
 	}
+}
+
+// fetchNextPage fetches the messages from nextSeq on. If the room turns out to have been restored, it rewinds nextSeq and
+// fetches again.
+func (s *sequencer) fetchNextPage() (messagePage, error) {
+	room := s.sub.room
+	for {
+		ctx, cancel := context.WithTimeout(s.ctx, fetchTimeout)
+		page, err := room.conn.cfg.API.fetchMessages(ctx, room.id, MessageQuery{After: s.nextSeq - 1, Limit: fetchPageSize})
+		cancel()
+		if err != nil {
+			return messagePage{}, err
+		}
+
+		// Having to fetch messages means that something was missed, and that could include a restore of the room from a
+		// backup. The sequence numbers would then have changed meaning, so check for that before accepting the page.
+		if len(page.Messages) > 0 && s.nextSeq > 1 {
+			// A member who is restricted to some topics (Filtered) also fetches when nothing was missed, because other
+			// topics leave gaps. For them, skip the check if the page's first message did arrive over NATS.
+			if _, wasReceived := s.pending[page.Messages[0].Seq]; !wasReceived || !page.Filtered {
+				s.suspectRestore(1 /* checks */)
+			}
+		}
+		if s.restoreChecksLeft == 0 {
+			return page, nil
+		}
+
+		isRestored, err := s.checkRestored(s.ctx)
+		if err != nil || !isRestored {
+			return page, err
+		}
+	}
+}
+
+// deliverPage delivers a fetched page, and accounts for the sequence numbers that it lacks. It stops early if it finds a
+// gap for the first time, or if the subscription has ended.
+func (s *sequencer) deliverPage(page *messagePage) (isComplete bool) {
+	for _, stored := range page.Messages {
+		s.skipDeleted(&page.Hidden)
+		if stored.Seq < s.nextSeq {
+			continue
+		}
+		if page.State { // in a state room, the absent messages were replaced by newer ones
+			s.skipSilentlyTo(stored.Seq)
+		}
+
+		// Messages are missing before this one. Retry the first time, and report them as lost the second time.
+		if stored.Seq > s.nextSeq {
+			if s.suspectedGap != s.nextSeq {
+				s.suspectedGap = s.nextSeq
+				return false
+			}
+			s.skipAbsent(page, stored.Seq)
+			if stored.Seq < s.nextSeq { // it had also arrived over NATS, and was delivered while skipping
+				continue
+			}
+		}
+		s.dropPending(stored.Seq)
+		s.stats.Fetched++
+		s.deliver(messageFromStored(s.sub.room.id, stored))
+		if s.ctx.Err() != nil {
+			return false
+		}
+	}
+
+	// Account for deleted and expired messages after the last one.
+	s.skipDeleted(&page.Hidden)
+	s.skipAbsent(page, page.ExpiredTo+1)
+	return true
 }
 
 // passSkipped advances the sequencer past the numbers that a restore has skipped, if it has reached them. If it had got

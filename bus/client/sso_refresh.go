@@ -70,11 +70,7 @@ func (s *SSOSession) nextAttempt() time.Time {
 
 // Save writes the session to file, which only its owner can read.
 func (s *SSOSession) Save(file string) error {
-	data, err := json.MarshalIndent(s, "", "  ")
-	if err == nil {
-		err = safefile.Replace(file, append(data, '\n'))
-	}
-	if err != nil {
+	if err := safefile.ReplaceJSON(file, s); err != nil {
 		return bus.E(bus.Invalid, "%s cannot be written: %w", file, err)
 	}
 	return nil
@@ -83,9 +79,10 @@ func (s *SSOSession) Save(file string) error {
 // ReadSignIn reads an SSOSession from file. The error wraps os.ErrNotExist if nobody has signed in with this profile.
 func ReadSignIn(file string) (s SSOSession, err error) {
 	data, err := userfile.ReadText(file)
-	if err == nil {
-		err = json.Unmarshal(data, &s)
+	if err != nil {
+		return s, err
 	}
+	err = json.Unmarshal(data, &s)
 	return s, err
 }
 
@@ -266,18 +263,20 @@ func (r *ssoRefresher) refresh(ctx context.Context, rejectedAt time.Time) (renew
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.nextCheck = session.nextAttempt()
-		if session.Refresh == "" || session.User != r.cluster.Identity.Key() {
+		if !r.canUse(session) {
 			r.nextCheck = now.Add(refreshPollInterval)
 		}
 	}()
 
+	isUrgent := !rejectedAt.IsZero()
 	switch {
-	case err != nil || session.Refresh == "" || session.User != r.cluster.Identity.Key(): // no usable session: unreadable, no token, or another user's
+	case err != nil || !r.canUse(session):
 		return false, err
-	case !rejectedAt.IsZero() && session.Done.After(rejectedAt): // urgent, but another process has refreshed since
+	case isUrgent && session.Done.After(rejectedAt): // another process has refreshed since
 		return true, nil
-	case rejectedAt.IsZero() && now.Before(session.nextAttempt()), // routine, and not due yet
-		!rejectedAt.IsZero() && now.Sub(session.Tried) < minRefreshDelay: // urgent, but an attempt has only just failed
+	case isUrgent && now.Sub(session.Tried) < minRefreshDelay: // an attempt has only just failed
+		return false, nil
+	case !isUrgent && now.Before(session.nextAttempt()): // not due yet
 		return false, nil
 	}
 
@@ -295,6 +294,11 @@ func (r *ssoRefresher) refresh(ctx context.Context, rejectedAt time.Time) (renew
 		r.cluster.Log.Warn("cannot refresh single sign-on access", "ends", session.Ends, "err", err)
 	}
 	return err == nil, errors.Join(err, session.Save(r.file))
+}
+
+// canUse reports whether session has a refresh token, and belongs to this client's user.
+func (r *ssoRefresher) canUse(session SSOSession) bool {
+	return session.Refresh != "" && session.User == r.cluster.Identity.Key()
 }
 
 // exchangeToken trades the refresh token for a new ID token, and sends that to a node to extend the user's access. On

@@ -182,12 +182,16 @@ func (s *Subscription) subscribeOn(nc *nats.Conn) (natsSubscriptions, error) {
 	}
 
 	subs, err := s.subscribeFilters(nc, func(m *nats.Msg) { s.receive(m, generation) })
+	if err != nil || s.rawHandler != nil {
+		return subs, err
+	}
 	for _, sub := range subs {
-		if err == nil && s.rawHandler == nil {
-			err = sub.SetPendingLimits(-1, -1) // no limit here: enqueue limits the queue, and counts what it drops
+		// No limit here: enqueue limits the queue, and counts what it drops.
+		if err := sub.SetPendingLimits(-1, -1); err != nil {
+			return subs, err
 		}
 	}
-	return subs, err
+	return subs, nil
 }
 
 // oldConnDrained returns a channel that is closed when the NATS connection being replaced has delivered all its

@@ -162,12 +162,13 @@ func applyTrustUpdate(old []byte, update func(*Trust) error) (data []byte, chang
 
 	// Encode before and after the update, to find out whether it changed anything.
 	before, err := json.MarshalIndent(t, "", " ")
-	if err == nil {
-		if err = update(t); err != nil {
-			return nil, false, err
-		}
-		data, err = json.MarshalIndent(t, "", " ")
+	if err != nil {
+		return nil, false, bus.E(bus.Internal, "cannot write the trust store: %w", err)
 	}
+	if err := update(t); err != nil {
+		return nil, false, err
+	}
+	data, err = json.MarshalIndent(t, "", " ")
 	if err != nil {
 		return nil, false, bus.E(bus.Internal, "cannot write the trust store: %w", err)
 	}

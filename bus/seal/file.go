@@ -157,13 +157,10 @@ func (r *fileReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// encryptChunk reads and encrypts the next chunk of the file, and puts the result in r.unread. After the last chunk, it
-// also appends the file's signature.
-func (r *fileReader) encryptChunk() error {
+// readChunk reads the file's next n bytes into r.plaintext. Only the last chunk can be shorter than FileChunk.
+func (r *fileReader) readChunk() (n int, _ bool, err error) {
 	// Don't use io.ReadFull. It reports a short last chunk as io.ErrUnexpectedEOF, which is also how a source says that
 	// it was cut off.
-	var n int
-	var err error
 	for n < FileChunk && err == nil {
 		var read int
 		read, err = r.in.Read(r.plaintext[n:])
@@ -176,6 +173,16 @@ func (r *fileReader) encryptChunk() error {
 	}
 	isLast := err == io.EOF // an error that wraps io.EOF is a failure, as for io.Copy
 	if err != nil && !isLast {
+		return 0, false, err
+	}
+	return n, isLast, nil
+}
+
+// encryptChunk reads and encrypts the next chunk of the file, and puts the result in r.unread. After the last chunk, it
+// also appends the file's signature.
+func (r *fileReader) encryptChunk() error {
+	n, isLast, err := r.readChunk()
+	if err != nil {
 		return err
 	}
 
@@ -185,7 +192,8 @@ func (r *fileReader) encryptChunk() error {
 	r.buf = r.file.aead.Seal(r.buf, r.buf[:chacha20poly1305.NonceSizeX], r.plaintext[:n], position)
 	r.ciphertextHash.Write(r.buf)
 
-	if r.chunkIndex++; isLast {
+	r.chunkIndex++
+	if isLast {
 		r.ended = true
 		signature, err := r.file.sign([sha256.Size]byte(r.ciphertextHash.Sum(nil)))
 		if err != nil {

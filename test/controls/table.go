@@ -552,7 +552,7 @@ var core = []Control{
 	{
 		"feed-repair", "subscribers lose messages when a node dies",
 		[]Edit{
-			{"bus/client/sequencer.go", "if needsFetch && retryTimer == nil {", "if needsFetch && false {"},
+			{"bus/client/sequencer.go", "if needsFetch && plan.retryTimer == nil {", "if needsFetch && false {"},
 			{"bus/client/sequencer.go", "case m.Seq == s.nextSeq:", "case true:"},
 		},
 		[]Test{{Dir: "test/rooms", Name: "TestDurableRoomsSurviveNodeFaults", WantMessage: "to hear all of"}},

@@ -197,12 +197,12 @@ func (b *batch) send(ctx context.Context) ([]*Response, error) {
 	}
 
 	decoded, err := Decode[protocol.BatchResponses](resp, "a batch")
-	if err == nil && len(decoded.Answers) != len(b.requests) {
-		err = bus.E(bus.Internal, "unexpected response to a batch: %d responses to %d requests",
-			len(decoded.Answers), len(b.requests))
-	}
 	if err != nil {
 		return nil, err
+	}
+	if len(decoded.Answers) != len(b.requests) {
+		return nil, bus.E(bus.Internal, "unexpected response to a batch: %d responses to %d requests",
+			len(decoded.Answers), len(b.requests))
 	}
 
 	// Make each answer look like the HTTP response to a separate request.

@@ -163,24 +163,23 @@ func (c *Cluster) findReachableNode(ctx context.Context) int {
 func (c *Cluster) acceptResponse(i int, resp *Response, maybeApplied bool) *Response {
 	resp.maybeApplied = maybeApplied
 	resp.node = c.URLs()[i]
-	c.updatePreferredNode(i, resp.Status < http.StatusInternalServerError && resp.Status != http.StatusTooManyRequests)
+	if isHealthy := resp.Status < http.StatusInternalServerError && resp.Status != http.StatusTooManyRequests; isHealthy {
+		c.preferredNode.Store(int32(i))
+	} else {
+		c.avoidNode(i)
+	}
 	return resp
 }
 
 // PreferNextNode makes the next call start with the node that follows the preferred one.
 func (c *Cluster) PreferNextNode() {
-	c.updatePreferredNode(int(c.preferredNode.Load()), false /* works */)
+	c.avoidNode(int(c.preferredNode.Load()))
 }
 
-// updatePreferredNode chooses the node that the next call tries first. If node i works, it becomes the preferred node.
-// If it doesn't and was preferred, the next node takes its place. Without that, a node that accepts connections but
-// never answers would use up the time of every call with a short deadline.
-func (c *Cluster) updatePreferredNode(i int, works bool) {
-	if works {
-		c.preferredNode.Store(int32(i))
-	} else {
-		c.preferredNode.CompareAndSwap(int32(i), int32((i+1)%len(c.URLs())))
-	}
+// avoidNode makes the next call begin with the following node, if it would have begun with node i. Without that, a node
+// that accepts connections but never answers would use up the time of every call with a short deadline.
+func (c *Cluster) avoidNode(i int) {
+	c.preferredNode.CompareAndSwap(int32(i), int32((i+1)%len(c.URLs())))
 }
 
 // URLs returns the API URL of each node. The list may change but never becomes shorter, so an index into it stays

@@ -24,7 +24,7 @@ type Download struct {
 	Progress func(done, total int64) // may be nil
 
 	sum      hash.Hash // of the data received so far
-	Etag     string    // ETag of the file; empty until the first response
+	ETag     string    // ETag of the file; empty until the first response
 	digest   sig.Digest
 	Size     int64
 	received int64
@@ -76,8 +76,8 @@ func (d *Download) attempt(ctx context.Context, f *failover) (*Response, error) 
 	if d.received > 0 {
 		req.Header.Set("Range", "bytes="+strconv.FormatInt(d.received, 10)+"-")
 	}
-	if d.Etag != "" {
-		req.Header.Set("If-Match", d.Etag)
+	if d.ETag != "" {
+		req.Header.Set("If-Match", d.ETag)
 	}
 
 	resp, err := d.Cluster.sendTransfer(f.node, req, sig.DigestOf(nil))
@@ -88,10 +88,13 @@ func (d *Download) attempt(ctx context.Context, f *failover) (*Response, error) 
 
 	if resp.StatusCode != http.StatusOK && resp.StatusCode != http.StatusPartialContent {
 		errorResponse, err := ReadResponse(resp, maxResponseSize)
-		if err == nil && errorResponse.Status >= http.StatusOK && errorResponse.Status < http.StatusMultipleChoices {
-			err = errNotAFile // a success status other than 200 or 206
+		if err != nil {
+			return nil, err
 		}
-		return errorResponse, err
+		if isSuccess(errorResponse.Status) { // but neither 200 nor 206
+			return nil, errNotAFile
+		}
+		return errorResponse, nil
 	}
 
 	if err := d.checkHeaders(resp); err != nil {
@@ -112,11 +115,11 @@ func (d *Download) checkHeaders(resp *http.Response) error {
 		return errNotAFile
 	}
 
-	if d.Etag == "" {
+	if d.ETag == "" {
 		if resp.StatusCode != http.StatusOK {
 			return errNotAFile
 		}
-		d.Etag = etag
+		d.ETag = etag
 		d.digest = digest
 		d.Size = length
 		return nil
@@ -126,7 +129,7 @@ func (d *Download) checkHeaders(resp *http.Response) error {
 	isWholeFile := resp.StatusCode == http.StatusOK && d.received == 0 && length == d.Size
 	isRemainder := resp.StatusCode == http.StatusPartialContent && d.received > 0 && length == d.Size-d.received &&
 		resp.Header.Get("Content-Range") == expectedRange
-	isSameFile := etag == d.Etag && digest == d.digest
+	isSameFile := etag == d.ETag && digest == d.digest
 	isExpectedRange := isWholeFile || isRemainder
 	if !isSameFile || !isExpectedRange {
 		return errNotAFile

@@ -39,116 +39,169 @@ func (r Request) isRead() bool { return r.Method == http.MethodGet || r.Method =
 // repeated, but if it is a write, send keeps track of whether an attempt may have taken effect, and says so in the
 // outcome.
 func (c *Cluster) Send(ctx context.Context, r Request) (*Response, error) {
-	maxAttempts := max(len(c.URLs()), MinAttempts)
-	var lastResponse *Response // the last response of a temporarily unavailable node
-	var failures nodeFailures
-	maybeApplied := false   // an attempt may have taken effect
-	clockCorrected := false // this and the next two remedies are each tried only once
-	signedAgain := false
-	probedNodes := false
-	rotation := int(c.preferredNode.Load()) // attempt n goes to node rotation+n, wrapping around
-	node := 0
-
-	for attempt := 0; attempt < maxAttempts; attempt++ {
-		node = (rotation + attempt) % len(c.URLs())
-		resp, connectionsUsed, err := c.sendOnce(ctx, node, r)
-
-		switch {
-		// There was no response.
-		case err != nil:
-			if busErr := new(bus.Error); errors.As(err, &busErr) { // the request cannot be signed, so trying another node won't help
-				return nil, err
+	call := &apiCall{cluster: c, request: r, maxAttempts: max(len(c.URLs()), MinAttempts), rotation: int(c.preferredNode.Load())}
+	for ; call.attempt < call.maxAttempts; call.attempt++ {
+		resp, connectionsUsed, err := call.askNode(ctx)
+		if err != nil {
+			if finalErr := call.recordNoResponse(ctx, err, connectionsUsed); finalErr != nil {
+				return nil, finalErr
 			}
-
-			// Don't blame the node if the caller canceled, which it may do for any reason.
-			if !errors.Is(ctx.Err(), context.Canceled) {
-				c.updatePreferredNode(node, false /* works */)
+		} else {
+			if call.isFinal(resp) {
+				return c.acceptResponse(call.node, resp, call.maybeApplied), nil
 			}
-			if ctx.Err() != nil {
-				return nil, c.canceledError(ctx, r, node, maybeApplied || connectionsUsed > 0)
-			}
-
-			failures.add(c.URLs()[node], err)
-			if connectionsUsed > 0 { // the node may have received the request
-				if !r.Idempotent {
-					return nil, errOutcomeUnknown(r, c.URLs()[node], UnwrapURLError(err))
-				}
-				maybeApplied = true
-			}
-			c.Log.Debug("no answer", "node", c.URLs()[node], "method", r.Method, "sent", connectionsUsed > 0, "err", err)
-
-			// A dial timeout suggests that hosts are down. Dial all nodes at once, instead of waiting for each to time
-			// out in turn.
-			if !probedNodes && isDialTimeout(err) && !c.hasProxy(node) {
-				probedNodes = true
-				if reachable := c.findReachableNode(ctx); reachable >= 0 {
-					// Make the next attempt go to that node, by solving rotation + attempt + 1 = reachable. The last
-					// term is a multiple of the number of nodes, so it only keeps the sum positive.
-					rotation = reachable - attempt - 1 + maxAttempts*len(c.URLs())
-				} else {
-					failures.causes = []string{"no node accepts a connection at " + strings.Join(c.URLs(), ", ")}
-					failures.suspectsNetwork = true
-					attempt = maxAttempts // ends the loop
-				}
-			}
-
-		// The next three cases repair a rejected signature. Each undoes the loop's increment, so the same node is asked
-		// again at once, and no attempt is used up. First, the node's clock differs from ours.
-		case resp.Status == http.StatusUnauthorized && !clockCorrected && c.CorrectClock(node, resp):
-			clockCorrected = true
-			attempt--
-			continue
-
-		case resp.Status == http.StatusUnauthorized && connectionsUsed > 1 && !signedAgain:
-			// Second, net/http has repeated a read on a new connection with the same bytes. If the first request did
-			// arrive, its nonce is used up, so sign the request again.
-			signedAgain = true
-			attempt--
-			continue
-
-		case resp.Status == http.StatusUnauthorized && resp.boundProcessID != "":
-			// Third, the signature was valid for only one service process, and another one may have received it. Ask
-			// again without that restriction.
-			c.unbindProcess(node, resp.boundProcessID)
-			r.anyProcess = true
-			attempt--
-			continue
-
-		// The node can't serve the request right now. hadNoEffect is true if its response guarantees that nothing was
-		// changed.
-		case resp.isUnavailable():
-			lastResponse = resp
-			if !r.Idempotent && !resp.hadNoEffect() {
-				return c.acceptResponse(node, resp, maybeApplied), nil // it may have taken effect, so a retry isn't safe
-			}
-			c.updatePreferredNode(node, false /* works */)
-			if !r.isRead() && !resp.hadNoEffect() { // an idempotent write: safe to retry, but it may have been applied
-				maybeApplied = true
-			}
-			c.Log.Debug("the node is temporarily unavailable", "node", c.URLs()[node], "method", r.Method, "status", resp.Status)
-
-		default:
-			return c.acceptResponse(node, resp, maybeApplied), nil
+			call.recordUnavailable(resp)
 		}
 
-		if attempt+1 < maxAttempts && !c.waitBeforeRetry(ctx, attempt, lastResponse) {
+		hasAttemptsLeft := call.attempt+1 < call.maxAttempts
+		if hasAttemptsLeft && !c.waitBeforeRetry(ctx, call.attempt, call.lastResponse) {
 			break
 		}
 	}
+	return call.bestOutcome(ctx)
+}
 
-	// No attempt got a final response. Return the most informative outcome.
-	switch {
-	case lastResponse != nil:
-		lastResponse.maybeApplied = maybeApplied
-		return lastResponse, nil
-	case ctx.Err() != nil:
-		return nil, c.canceledError(ctx, r, node, maybeApplied)
-	case failures.badCertificate != nil:
-		return nil, failures.badCertificate
-	case maybeApplied && !r.isRead():
-		return nil, errOutcomeUnknown(r, "any node", errors.New(failures.summary()))
+// apiCall is the state of one call of Cluster.Send, across its attempts.
+type apiCall struct {
+	cluster *Cluster
+	request Request
+
+	attempt, maxAttempts int
+	rotation             int // attempt n goes to node rotation+n, wrapping around
+	node                 int // the node that was asked last
+
+	lastResponse *Response // the last response of a temporarily unavailable node
+	failures     nodeFailures
+	maybeApplied bool // an attempt may have taken effect
+
+	// Each of these remedies is tried only once.
+	clockCorrected, signedAgain, probedNodes bool
+}
+
+// askNode sends the request to the node whose turn it is. If the node rejects the signature and that can be repaired, it
+// asks again at once, without using up an attempt. The results are those of the last sendOnce.
+func (a *apiCall) askNode(ctx context.Context) (_ *Response, connectionsUsed int32, _ error) {
+	for {
+		a.node = (a.rotation + a.attempt) % len(a.cluster.URLs())
+		resp, connectionsUsed, err := a.cluster.sendOnce(ctx, a.node, a.request)
+		if err != nil || resp.Status != http.StatusUnauthorized {
+			return resp, connectionsUsed, err
+		}
+		if isRepaired := a.repairSignature(resp, connectionsUsed); !isRepaired {
+			return resp, connectionsUsed, nil
+		}
 	}
-	return nil, failures.unavailableError()
+}
+
+// repairSignature looks for a harmless cause of a rejected signature, and removes it. It reports whether there was one.
+func (a *apiCall) repairSignature(rejection *Response, connectionsUsed int32) bool {
+	// The node's clock may differ from ours.
+	if !a.clockCorrected {
+		a.clockCorrected = a.cluster.CorrectClock(a.node, rejection)
+		if a.clockCorrected {
+			return true
+		}
+	}
+
+	// net/http may have repeated a read on a new connection with the same bytes. If the first request did arrive, its
+	// nonce is used up, so sign the request again.
+	if connectionsUsed > 1 && !a.signedAgain {
+		a.signedAgain = true
+		return true
+	}
+
+	// If the signature was valid for only one service process, another one may have received it. Ask again without that
+	// restriction.
+	if rejection.boundProcessID != "" {
+		a.cluster.unbindProcess(a.node, rejection.boundProcessID)
+		a.request.anyProcess = true
+		return true
+	}
+	return false
+}
+
+// recordNoResponse records that an attempt failed with cause. It returns an error if the call must end, and nil if
+// another attempt is safe.
+func (a *apiCall) recordNoResponse(ctx context.Context, cause error, connectionsUsed int32) error {
+	c := a.cluster
+	if errors.As(cause, new(*bus.Error)) { // the request cannot be signed, so trying another node won't help
+		return cause
+	}
+
+	// Don't blame the node if the caller canceled, which it may do for any reason.
+	if !errors.Is(ctx.Err(), context.Canceled) {
+		c.avoidNode(a.node)
+	}
+	mayHaveArrived := connectionsUsed > 0
+	a.maybeApplied = a.maybeApplied || mayHaveArrived
+	if ctx.Err() != nil {
+		return c.canceledError(ctx, a.request, a.node, a.maybeApplied)
+	}
+
+	nodeURL := c.URLs()[a.node]
+	a.failures.add(nodeURL, cause)
+	if mayHaveArrived && !a.request.Idempotent {
+		return errOutcomeUnknown(a.request, nodeURL, UnwrapURLError(cause))
+	}
+	c.Log.Debug("no answer", "node", nodeURL, "method", a.request.Method, "sent", mayHaveArrived, "err", cause)
+
+	// A dial timeout suggests that hosts are down. Dial all nodes at once, instead of waiting for each to time out in turn.
+	if !a.probedNodes && isDialTimeout(cause) && !c.hasProxy(a.node) {
+		a.probedNodes = true
+		a.skipToReachableNode(ctx)
+	}
+	return nil
+}
+
+// skipToReachableNode makes the next attempt go to a node that accepts connections. If there is none, it leaves no
+// attempts.
+func (a *apiCall) skipToReachableNode(ctx context.Context) {
+	reachable := a.cluster.findReachableNode(ctx)
+	urls := a.cluster.URLs()
+	if reachable < 0 {
+		a.failures.causes = []string{"no node accepts a connection at " + strings.Join(urls, ", ")}
+		a.failures.suspectsNetwork = true
+		a.attempt = a.maxAttempts
+		return
+	}
+
+	// Solve rotation + attempt + 1 = reachable. The last term is a multiple of the number of nodes, so it only keeps the
+	// sum positive.
+	a.rotation = reachable - a.attempt - 1 + a.maxAttempts*len(urls)
+}
+
+// isFinal reports whether resp ends the call. That includes an unavailable node's response to a request that may have
+// taken effect, and isn't safe to repeat.
+func (a *apiCall) isFinal(resp *Response) bool {
+	isSafeToRepeat := a.request.Idempotent || resp.hadNoEffect()
+	return !resp.isUnavailable() || !isSafeToRepeat
+}
+
+// recordUnavailable records the response of a node that can't serve the request right now.
+func (a *apiCall) recordUnavailable(resp *Response) {
+	a.lastResponse = resp
+	a.cluster.avoidNode(a.node)
+	if !a.request.isRead() && !resp.hadNoEffect() { // an idempotent write: safe to retry, but it may have been applied
+		a.maybeApplied = true
+	}
+	a.cluster.Log.Debug("the node is temporarily unavailable",
+		"node", a.cluster.URLs()[a.node], "method", a.request.Method, "status", resp.Status)
+}
+
+// bestOutcome returns the most informative result of a call in which no attempt got a final response.
+func (a *apiCall) bestOutcome(ctx context.Context) (*Response, error) {
+	switch {
+	case a.lastResponse != nil:
+		a.lastResponse.maybeApplied = a.maybeApplied
+		return a.lastResponse, nil
+	case ctx.Err() != nil:
+		return nil, a.cluster.canceledError(ctx, a.request, a.node, a.maybeApplied)
+	case a.failures.badCertificate != nil:
+		return nil, a.failures.badCertificate
+	case a.maybeApplied && !a.request.isRead():
+		return nil, errOutcomeUnknown(a.request, "any node", errors.New(a.failures.summary()))
+	}
+	return nil, a.failures.unavailableError()
 }
 
 // waitBeforeRetry pauses after the given attempt, counted from 0: up to 50 ms before a node that hasn't been asked yet,
@@ -214,11 +267,13 @@ func (c *Cluster) sendOnce(ctx context.Context, i int, r Request) (_ *Response, 
 	defer func() { _ = httpResp.Body.Close() }()
 
 	resp, err := ReadResponse(httpResp, maxResponseSize)
-	if err == nil && r.WantsJSON {
-		err = resp.checkIntact()
-	}
 	if err != nil {
 		return nil, connectionCount.Load(), err
+	}
+	if r.WantsJSON {
+		if err := resp.checkIntact(); err != nil {
+			return nil, connectionCount.Load(), err
+		}
 	}
 
 	// Learn from the response: the cluster's time, which service process answered, and the nodes' current addresses.

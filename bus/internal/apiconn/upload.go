@@ -80,10 +80,10 @@ func (u *Upload) attempt(ctx context.Context, f *failover) (*Response, error) {
 	defer func() { _ = httpResp.Body.Close() }()
 
 	resp, err := ReadResponse(httpResp, maxResponseSize)
-	if err == nil {
-		err = resp.checkIntact()
-	}
 	if err != nil {
+		return nil, err
+	}
+	if err := resp.checkIntact(); err != nil {
 		return nil, err
 	}
 	return resp, nil

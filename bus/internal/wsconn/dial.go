@@ -98,12 +98,10 @@ func explainFailedUpgrade(resp *http.Response, err error) error {
 	// Use the message in the error response. The WebSocket library has kept the beginning of its body.
 	body, _ := io.ReadAll(resp.Body)
 
-	// For an error status, apiconn.ErrorOf always returns a *bus.Error. So errors.As can't fail, and serves only to fill in
-	// apiErr for both returns.
-	apiErr := new(bus.Error)
+	apiErr, _ := errors.AsType[*bus.Error](apiconn.ErrorOf(resp.StatusCode, resp.Header, body)) // always one, for an error status
 
 	// Add the error's hint if it has one, except for a node that is just temporarily unavailable.
-	if errors.As(apiconn.ErrorOf(resp.StatusCode, resp.Header, body), &apiErr) && apiErr.Hint != "" && apiErr.Code != bus.Unavailable {
+	if apiErr.Hint != "" && apiErr.Code != bus.Unavailable {
 		return fmt.Errorf("%s (%s)", apiErr.Msg, apiErr.Hint)
 	}
 	return errors.New(apiErr.Msg)
