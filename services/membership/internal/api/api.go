@@ -136,10 +136,6 @@ const ProofMargin = 5 * time.Second
 const adminRateFactor = 10
 
 // NewServer returns a Server with all routes.
-//
-// Much of the setup is limits on concurrent work. Most are fractions of cfg.MaxRequests, so that no kind of caller can
-// take all request slots. The arguments of throttle.NewSemaphore are a description for error messages, the total limit, and the
-// limit for each user.
 func NewServer(cfg Config) *Server {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
@@ -150,27 +146,64 @@ func NewServer(cfg Config) *Server {
 	// denials writes rejected requests to the audit log, at a limited rate for each user.
 	denials := &denialAuditor{writer: cfg.Audit, now: cfg.Now, metrics: apiMetrics, denials: throttle.NewRateLimiter[bus.UserKey](denialRate)}
 
-	// The middleware authenticates requests, and limits them by source address, by user and in total.
+	auth := newAuthMiddleware(cfg, apiMetrics, denials)
+	a := newAPI(cfg, apiMetrics, denials)
+
+	s := &Server{
+		auth:       auth,
+		bridge:     cfg.Bridge,
+		scrapes:    limitScrapes(cfg, apiMetrics),
+		forecaster: a.forecaster,
+		routes:     newRouter(cfg.Health, openAPIDocument(cfg.Version), auth, a),
+		// Webhooks and read tokens authenticate with a secret, and have slots of their own.
+		webhooks: webhook.New(webhook.Config{
+			View: cfg.View, Store: cfg.Store, Recorder: cfg.Rooms, Now: cfg.Now, MaxRequests: cfg.MaxRequests,
+			LargeBodies: throttle.NewSemaphore("large messages of hooks", maxLargeBodies, maxLargeBodiesPerUser),
+		}),
+	}
+
+	s.http = &http.Server{
+		Handler: http.HandlerFunc(s.serveHTTP), TLSConfig: cfg.TLS,
+		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: bodyTimeout,
+		WriteTimeout: 2*lease.MaxLease + 2*ProofMargin, // twice the longest time that confirming a change may take
+		IdleTimeout:  60 * time.Second, MaxHeaderBytes: 16 << 10, ConnState: auth.conns.OnConnState, ConnContext: auth.conns.ConnContext,
+		ErrorLog: slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug),
+	}
+
+	// At shutdown, release the readers that are waiting for messages.
+	s.http.RegisterOnShutdown(sync.OnceFunc(s.webhooks.Stop))
+	return s
+}
+
+// newAuthMiddleware returns the middleware that authenticates requests, and limits them by source address, by user and in
+// total. Most limits are fractions of cfg.MaxRequests, so that no kind of caller can take all request slots.
+func newAuthMiddleware(cfg Config, apiMetrics *metrics, denials *denialAuditor) *authMiddleware {
+	memberRate := throttle.Rate{PerSecond: cfg.KeyRate.PerSecond / adminRateFactor, Burst: cfg.KeyRate.Burst}
+	maxReaders := readersPerSlot * cfg.MaxRequests
+	quarter := max(1, cfg.MaxRequests/4)
+
 	auth := &authMiddleware{
 		cfg: cfg, audit: denials, metrics: apiMetrics, bodyTimeout: bodyTimeout,
-		addressLimiter: throttle.NewRateLimiter[netip.Prefix](cfg.AddressRate), adminLimiter: throttle.NewRateLimiter[bus.UserKey](cfg.KeyRate),
-		// A member may send a tenth as many requests per second as an admin.
-		memberLimiter: throttle.NewRateLimiter[bus.UserKey](throttle.Rate{PerSecond: cfg.KeyRate.PerSecond / adminRateFactor, Burst: cfg.KeyRate.Burst}),
+		nonces: &nonceCache{capacity: maxCachedNonces}, ssoVerifier: sso.New(cfg.Signer, cfg.Now),
+
+		addressLimiter: throttle.NewRateLimiter[netip.Prefix](cfg.AddressRate),
+		adminLimiter:   throttle.NewRateLimiter[bus.UserKey](cfg.KeyRate),
+		memberLimiter:  throttle.NewRateLimiter[bus.UserKey](memberRate),
+		conns:          throttle.NewConnLimiter(cfg.MaxConnections, cfg.Proxies),
+
 		// Bodies are read before a request gets its slot, so slow senders have a larger pool of their own.
-		bodyReaders: throttle.NewSemaphore("requests in flight", readersPerSlot*cfg.MaxRequests,
-			readersPerSlot*cfg.MaxRequests),
-		// All requests that are being handled.
-		inFlight: throttle.NewSemaphore("requests in flight", cfg.MaxRequests, cfg.MaxRequests),
-		nonces:   &nonceCache{capacity: maxCachedNonces}, ssoVerifier: sso.New(cfg.Signer, cfg.Now),
-		// Members may use 7/8 of those slots, which leaves the rest to admins. One member may use a quarter.
-		memberInFlight: throttle.NewSemaphore("requests of members in flight", max(1, cfg.MaxRequests*7/8),
-			max(1, cfg.MaxRequests/4)),
-		// Hosts that are joining with a reusable invite may use a quarter.
-		enrollments: throttle.NewSemaphore("joining hosts", max(1, cfg.MaxRequests/4), max(1, cfg.MaxRequests/4)),
-		conns:       throttle.NewConnLimiter(cfg.MaxConnections, cfg.Proxies),
+		bodyReaders: throttle.NewSemaphore("requests in flight", maxReaders, maxReaders),
+		inFlight:    throttle.NewSemaphore("requests in flight", cfg.MaxRequests, cfg.MaxRequests),
+		// Members may use 7/8 of the slots, which leaves the rest to admins. One member may use a quarter.
+		memberInFlight: throttle.NewSemaphore("requests of members in flight", max(1, cfg.MaxRequests*7/8), quarter),
+		enrollments:    throttle.NewSemaphore("joining hosts", quarter, quarter),
 	}
 	auth.processID, _ = sig.NewNonce(rand.Reader) // processID stays empty, and so unusable, if the random source fails
+	return auth
+}
 
+// newAPI returns the handlers of the signed API, with the services that they use.
+func newAPI(cfg Config, apiMetrics *metrics, denials *denialAuditor) *api {
 	forecaster := forecast.New(forecast.Config{
 		View: cfg.View, Store: cfg.Store, Rooms: cfg.Rooms, Blobs: cfg.Blobs, Cluster: cfg.Cluster, MemberLimits: cfg.MemberLimits,
 		Metrics: cfg.Metrics, Log: cfg.Log, Now: cfg.Now,
@@ -182,7 +215,6 @@ func NewServer(cfg Config) *Server {
 	}}
 	delayed.checkPreviousRun()
 
-	// The handlers of the signed API, and the services that they use.
 	a := &api{
 		forecaster: forecaster, presence: cfg.Presence, issuerKeys: cfg.IssuerKeys, queues: cfg.Queues, gateway: cfg.Gateway,
 		connEvents: cfg.ConnEvents, streamAudit: cfg.StreamAudit, isClockContradicted: cfg.IsClockContradicted,
@@ -210,31 +242,7 @@ func NewServer(cfg Config) *Server {
 		transfers:   throttle.NewSemaphore("file transfers", maxTransfers, maxTransfersPerUser),
 	}
 	apiMetrics.registerTransferGauge(cfg.Metrics, a.transfers.InUse)
-
-	s := &Server{
-		auth:       auth,
-		bridge:     cfg.Bridge,
-		scrapes:    limitScrapes(cfg, apiMetrics),
-		forecaster: forecaster,
-		routes:     newRouter(cfg.Health, openAPIDocument(cfg.Version), auth, a),
-		// Webhooks and read tokens authenticate with a secret, and have slots of their own.
-		webhooks: webhook.New(webhook.Config{
-			View: cfg.View, Store: cfg.Store, Recorder: cfg.Rooms, Now: cfg.Now, MaxRequests: cfg.MaxRequests,
-			LargeBodies: throttle.NewSemaphore("large messages of hooks", maxLargeBodies, maxLargeBodiesPerUser),
-		}),
-	}
-
-	s.http = &http.Server{
-		Handler: http.HandlerFunc(s.serveHTTP), TLSConfig: cfg.TLS,
-		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: bodyTimeout,
-		WriteTimeout: 2*lease.MaxLease + 2*ProofMargin, // twice the longest time that confirming a change may take
-		IdleTimeout:  60 * time.Second, MaxHeaderBytes: 16 << 10, ConnState: auth.conns.OnConnState, ConnContext: auth.conns.ConnContext,
-		ErrorLog: slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug),
-	}
-
-	// At shutdown, release the readers that are waiting for messages.
-	s.http.RegisterOnShutdown(sync.OnceFunc(s.webhooks.Stop))
-	return s
+	return a
 }
 
 // newRouter returns the router for everything but webhooks and Prometheus scrapes, and stores it and its operations in

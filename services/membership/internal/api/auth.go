@@ -238,7 +238,8 @@ func (m *authMiddleware) checkRequest(x *exchange) (release func(), err error) {
 
 // acquireSlot acquires a slot of sem, and counts the request as rate limited if none is free.
 func (m *authMiddleware) acquireSlot(sem *throttle.Semaphore, k bus.UserKey) (release func(), err error) {
-	if release, err = sem.Acquire(k); err != nil {
+	release, err = sem.Acquire(k)
+	if err != nil {
 		m.metrics.rateLimited.WithLabelValues("concurrency").Inc()
 	}
 	return release, err
@@ -393,29 +394,10 @@ func keyStatus(userAccess *access.Access, lookupErr error, now time.Time) string
 	return reason
 }
 
-// consumeNonce records a request's nonce so that no node accepts the request again. Where it is recorded depends on
-// where the request could be replayed:
-//
-//   - A request that is valid only on this TLS connection needs only the in-memory cache.
-//   - A request that is valid only for this process uses the cache too. If its operation needs a quorum, the nonce also
-//     goes to the cluster's nonce bucket, because that write shows that this node has one.
-//   - Any other request uses only the nonce bucket.
+// consumeNonce uses up the request's nonce. It returns the error for the client if the nonce was used before or can't be
+// recorded, and counts that.
 func (m *authMiddleware) consumeNonce(ctx context.Context, x *exchange, verified sig.Verified) error {
-	var err error
-	// A request that opens a publish stream is valid on one TLS connection only. Clients open such a stream to bypass a
-	// frozen node, so the request must not wait for the nonce bucket, which that node may lead.
-	isBoundToTLS := x.op.Path == route.PublishStreamPath && matchesTLSBinding(x.r.TLS, x.r.URL.Query().Get("binding"))
-	isBoundToProcess := verified.Run != "" // Run is the ID of the process that the request was signed for
-	if isBoundToProcess || isBoundToTLS {
-		err = m.nonces.consume(verified.Key, verified.Nonce, m.cfg.Now())
-	}
-
-	// LeaseOnly marks the operations that need no quorum.
-	skipsBucket := isBoundToTLS || (isBoundToProcess && x.op.LeaseOnly)
-	if err == nil && !skipsBucket {
-		err = m.cfg.Store.ConsumeNonce(ctx, verified.Key, verified.Nonce)
-	}
-
+	err := m.recordNonce(ctx, x, verified)
 	switch bus.CodeOf(err) {
 	case "":
 		return nil
@@ -435,6 +417,32 @@ func (m *authMiddleware) consumeNonce(ctx context.Context, x *exchange, verified
 		m.metrics.noncesRejected.WithLabelValues("unavailable").Inc()
 	}
 	return err
+}
+
+// recordNonce records a request's nonce so that no node accepts the request again. Where it is recorded depends on
+// where the request could be replayed:
+//
+//   - A request that is valid only on this TLS connection needs only the in-memory cache.
+//   - A request that is valid only for this process uses the cache too. If its operation needs a quorum, the nonce also
+//     goes to the cluster's nonce bucket, because that write shows that this node has one.
+//   - Any other request uses only the nonce bucket.
+func (m *authMiddleware) recordNonce(ctx context.Context, x *exchange, verified sig.Verified) error {
+	// A request that opens a publish stream is valid on one TLS connection only. Clients open such a stream to bypass a
+	// frozen node, so the request must not wait for the nonce bucket, which that node may lead.
+	isBoundToTLS := x.op.Path == route.PublishStreamPath && matchesTLSBinding(x.r.TLS, x.r.URL.Query().Get("binding"))
+	isBoundToProcess := verified.Run != "" // Run is the ID of the process that the request was signed for
+	if isBoundToProcess || isBoundToTLS {
+		if err := m.nonces.consume(verified.Key, verified.Nonce, m.cfg.Now()); err != nil {
+			return err
+		}
+	}
+
+	// LeaseOnly marks the operations that need no quorum.
+	skipsBucket := isBoundToTLS || (isBoundToProcess && x.op.LeaseOnly)
+	if skipsBucket {
+		return nil
+	}
+	return m.cfg.Store.ConsumeNonce(ctx, verified.Key, verified.Nonce)
 }
 
 // authenticateEnrollment authenticates a request from a key that may belong to no user yet. The request must contain a
@@ -477,23 +485,29 @@ func (m *authMiddleware) authenticateEnrollment(ctx context.Context, x *exchange
 // the View up to date and checks again, because an isolated leader may report for several seconds that the invite does
 // not exist.
 func (m *authMiddleware) checkInvite(ctx context.Context, x *exchange, in apibody.Enroll) error {
-	for retried := false; ; retried = true {
-		err := m.planEnrollment(ctx, x, in)
-		if err == nil && x.enrollment == nil { // not a reusable invite, so check it as a single-use one
-			err = m.cfg.Store.CheckInvite(ctx, string(in.Token), x.key)
-		}
-
-		switch {
-		case bus.CodeOf(err) != bus.Unauthenticated:
-			return err // valid, or failed for another reason
-		case retried:
-			return x.rejectAuth("enroll", err)
-		}
-
-		if err := m.cfg.View.Barrier(ctx); err != nil {
-			return err
-		}
+	if err := m.checkInviteOnce(ctx, x, in); bus.CodeOf(err) != bus.Unauthenticated {
+		return err // valid, or failed for another reason
 	}
+
+	if err := m.cfg.View.Barrier(ctx); err != nil {
+		return err
+	}
+	err := m.checkInviteOnce(ctx, x, in)
+	if bus.CodeOf(err) == bus.Unauthenticated {
+		return x.rejectAuth("enroll", err)
+	}
+	return err
+}
+
+// checkInviteOnce checks the token as that of a reusable invite and, if it isn't one, as that of a single-use invite.
+func (m *authMiddleware) checkInviteOnce(ctx context.Context, x *exchange, in apibody.Enroll) error {
+	if err := m.planEnrollment(ctx, x, in); err != nil {
+		return err
+	}
+	if isReusable := x.enrollment != nil; isReusable {
+		return nil
+	}
+	return m.cfg.Store.CheckInvite(ctx, string(in.Token), x.key)
 }
 
 // rejectAuth logs and counts an authentication failure, and returns the uniform error that hides its reason from the

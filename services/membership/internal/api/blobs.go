@@ -86,16 +86,20 @@ func (a *api) putBlob(x *exchange, in *putBlobRequest) error {
 	// There are two cases in which to respond without reading the body. If the file is identical, the client is
 	// repeating an upload whose response was lost, which succeeds. If it differs and the client has sent
 	// "If-None-Match: *" (Fresh), it must not be replaced, which is an error.
+	exists := err == nil
 	isIdentical := existing.SHA256 == info.SHA256 && existing.Size == size
-	if err == nil && (isIdentical || in.Fresh != "") {
+	if exists && (isIdentical || in.Fresh != "") {
 		// The lookup took time, so check the caller's access again. Nothing follows that must hold up changes to that
 		// access, so release the hold at once.
 		releaseHold, err := a.view.Decide(c.key, c.reauthorize)
 		releaseHold()
-		if err == nil && !isIdentical {
-			err = files.AlreadyExistsError(in.Room, in.Name)
+		if err != nil {
+			return err
 		}
-		return x.writeResult(bus.BlobChange{Room: in.Room, Blob: existing.BlobInfo, Already: true}, err) // sends err instead, if it is set
+		if !isIdentical {
+			return files.AlreadyExistsError(in.Room, in.Name)
+		}
+		return x.writeResult(bus.BlobChange{Room: in.Room, Blob: existing.BlobInfo, Already: true}, nil)
 	}
 
 	releaseQuota, err := a.quotas.reserveUpload(x.r.Context(), c, in.Room, size, existing.Size)
@@ -225,6 +229,39 @@ func (c *caller) changeBlob(
 	return out, err
 }
 
+// writeBlobHeader sends the status and headers for a download of blob, and returns the part of it that must follow.
+// byteRange is the request's Range header, and may be empty.
+func (e *exchange) writeBlobHeader(blob bus.BlobInfo, byteRange string) (offset, length int64, err error) {
+	digest, err := hex.DecodeString(blob.SHA256)
+	if err != nil || len(digest) != sha256.Size {
+		return 0, 0, bus.E(bus.Internal, "the digest of a file cannot be read: %v", err)
+	}
+
+	offset, length, partial, err := parseRange(byteRange, blob.Size)
+	header := e.w.Header()
+	if err != nil {
+		header.Set("Content-Range", fmt.Sprintf("bytes */%d", blob.Size))
+		return 0, 0, err
+	}
+
+	for name, value := range map[string]string{
+		"Content-Type": route.ContentTypeBinary, "Content-Length": strconv.FormatInt(length, 10), "Accept-Ranges": "bytes",
+		"ETag":        blobETag(blob),
+		"Repr-Digest": sig.Digest(digest).Field(), "Cache-Control": "no-store", "X-Content-Type-Options": "nosniff",
+		"Content-Disposition": "attachment", // a browser must not show a member's file as a page of this server
+	} {
+		header.Set(name, value)
+	}
+
+	e.status = http.StatusOK
+	if partial {
+		e.status = http.StatusPartialContent
+		header.Set("Content-Range", fmt.Sprintf("bytes %d-%d/%d", offset, offset+length-1, blob.Size))
+	}
+	e.w.WriteHeader(e.status)
+	return offset, length, nil
+}
+
 // getBlob handles the download of a room's file, or of one byte range of it.
 func (a *api) getBlob(x *exchange, in *getBlobRequest) error {
 	release, err := a.transfers.Acquire(x.caller.key)
@@ -246,33 +283,10 @@ func (a *api) getBlob(x *exchange, in *getBlobRequest) error {
 			WithHint("unibusctl room get %s %s", in.Room, in.Name)
 	}
 
-	digest, err := hex.DecodeString(blob.SHA256)
-	if err != nil || len(digest) != sha256.Size {
-		return bus.E(bus.Internal, "the digest of a file cannot be read: %v", err)
-	}
-
-	offset, length, partial, err := parseRange(in.Range, blob.Size)
-	header := x.w.Header()
+	offset, length, err := x.writeBlobHeader(blob.BlobInfo, in.Range)
 	if err != nil {
-		header.Set("Content-Range", fmt.Sprintf("bytes */%d", blob.Size))
 		return err
 	}
-
-	for name, value := range map[string]string{
-		"Content-Type": route.ContentTypeBinary, "Content-Length": strconv.FormatInt(length, 10), "Accept-Ranges": "bytes",
-		"ETag":        blobETag(blob.BlobInfo),
-		"Repr-Digest": sig.Digest(digest).Field(), "Cache-Control": "no-store", "X-Content-Type-Options": "nosniff",
-		"Content-Disposition": "attachment", // a browser must not show a member's file as a page of this server
-	} {
-		header.Set(name, value)
-	}
-
-	x.status = http.StatusOK
-	if partial {
-		x.status = http.StatusPartialContent
-		header.Set("Content-Range", fmt.Sprintf("bytes %d-%d/%d", offset, offset+length-1, blob.Size))
-	}
-	x.w.WriteHeader(x.status)
 
 	// Only a whole file can be checked against its digest. Skip the check if the client does it itself.
 	result := transferDone

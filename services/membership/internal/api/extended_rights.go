@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/record"
@@ -192,6 +193,17 @@ func (c *caller) checkGrantNotDropped(in *grantRequest) error {
 	return c.checkUserGrantNotDropped(u, in)
 }
 
+// dropsScheduledGrants reports whether a request that sets permissions may discard scheduled grants by accident. One that
+// sets the expiry normally discards them. Two cases are harmless:
+//
+//   - A temporary change keeps them.
+//   - A request such as "full access, no expiry" discards them too, but states the whole result. With a list of subject
+//     patterns, the client may only be sending back what it could read.
+func dropsScheduledGrants(in apibody.Grant) bool {
+	statesWholeResult := in.ExpiresAt.Value == nil && in.Rights.Mode != bus.AccountPatterns
+	return in.ExpiresAt.Set && !in.Temporary && !statesWholeResult
+}
+
 // checkUserGrantNotDropped protects u's grant for an application account from an outdated client. Such a client can't
 // read newer kinds of permission, so it could overwrite them without its user ever seeing them. The function returns an
 // error if the request would do that, to the current grant or to one that is scheduled for later.
@@ -200,24 +212,16 @@ func (c *caller) checkUserGrantNotDropped(u record.User, in *grantRequest) error
 		return nil
 	}
 
-	// First, the scheduled grants. A request that sets the expiry normally discards them. Two cases are harmless:
-	//
-	//   - A temporary change keeps them.
-	//   - A request such as "full access, no expiry" discards them too, but states the whole result, so nothing is lost
-	//     by accident. With a list of subject patterns, the client may only be sending back what it could read.
-	//
-	// ExpiresAt.set means that the request has the field, and a nil value means no expiry.
-	statesWholeResult := in.ExpiresAt.Value == nil && in.Rights.Mode != bus.AccountPatterns
-	dropsFutureGrants := in.ExpiresAt.Set && !in.Temporary && !statesWholeResult
-	for _, period := range u.GrantPeriods(in.Account, c.state.Now) {
-		if dropsFutureGrants && period.From.After(c.state.Now) &&
-			!period.IsByGroup() && // it is the user's own grant, not one that comes from a single sign-on group
-			!c.canRead(period.AccountRights) {
-			return clientTooOldError(string(u.Handle), period.AccountRights)
+	if dropsScheduledGrants(in.Grant) {
+		for _, period := range u.GrantPeriods(in.Account, c.state.Now) {
+			// A grant that comes from a single sign-on group isn't the user's own.
+			isOwnScheduled := period.From.After(c.state.Now) && !period.IsByGroup()
+			if isOwnScheduled && !c.canRead(period.AccountRights) {
+				return clientTooOldError(string(u.Handle), period.AccountRights)
+			}
 		}
 	}
 
-	// Second, the current grant.
 	if in.Amend { // amending keeps the rest of the current permissions
 		return nil
 	}

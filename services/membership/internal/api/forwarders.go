@@ -43,26 +43,32 @@ func (a *api) listForwarders(ctx context.Context, c *caller, in *listForwardersQ
 			return err
 		}
 
-		forwarders = slices.DeleteFunc(forwarders, func(f bus.ForwardInfo) bool {
-			t := c.roomTarget(f.Room, bus.UserKey{})
-
-			// A member who is limited to some topics sees only their own forwarders. maySeeLastError serves as the test
-			// for "their own": it is true for a forwarder's user, and otherwise only for admins and for members without
-			// such limits.
-			isOthersForwarder := !c.isAdminOrAuditor() && !c.maySeeLastError(f) && t.topicLimits != nil
-			isOtherRoom := in.Room != "" && f.Room != in.Room
-			return isOtherRoom || isOthersForwarder || checkPermission(c.principal(), forwardList, t) != nil
-		})
-
-		for i, f := range forwarders {
-			if !c.maySeeLastError(f) {
-				forwarders[i].Why = "" // the last error, which may quote a message
-			}
-		}
+		forwarders = c.visibleForwarders(forwarders, in.Room)
 		return nil
 	})
 	release()
 	return forwardsAnswer{forwarders}, err
+}
+
+// visibleForwarders removes from forwarders what the caller may not see, and, unless room is empty, those of other rooms.
+func (c *caller) visibleForwarders(forwarders []bus.ForwardInfo, room bus.RoomID) []bus.ForwardInfo {
+	forwarders = slices.DeleteFunc(forwarders, func(f bus.ForwardInfo) bool {
+		t := c.roomTarget(f.Room, bus.UserKey{})
+
+		// A member who is limited to some topics sees only their own forwarders. maySeeLastError serves as the test
+		// for "their own": it is true for a forwarder's user, and otherwise only for admins and for members without
+		// such limits.
+		isOthersForwarder := !c.isAdminOrAuditor() && !c.maySeeLastError(f) && t.topicLimits != nil
+		isOtherRoom := room != "" && f.Room != room
+		return isOtherRoom || isOthersForwarder || checkPermission(c.principal(), forwardList, t) != nil
+	})
+
+	for i, f := range forwarders {
+		if !c.maySeeLastError(f) {
+			forwarders[i].Why = "" // the last error, which may quote a message
+		}
+	}
+	return forwarders
 }
 
 // maySeeLastError reports whether the caller may see the last error of a forwarder, which may quote a message.

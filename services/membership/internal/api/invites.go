@@ -76,31 +76,35 @@ func enrollOperation(s route.Spec) operation {
 			}
 		}
 
-		// Finish the change even if the client disconnects. The caller isn't a user yet, so there are no permissions to
-		// check again.
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(x.r.Context()), a.changeTimeout)
-		defer cancel()
-		live := a.adminAs(x.newCaller(), func(access.State) error { return nil })
-
-		if x.token != nil {
-			done, err := admin.LiveAccounts{Live: live}.SignIn(ctx, *x.token, x.key, bus.Handle(in.Handle), in.Replace)
-			if err == nil && done.Ended != nil { // the sign-in replaced the user's earlier key; admins have an alert for that
-				a.metrics.selfRotations.Inc()
-			}
-			return x.writeChangeResult(http.StatusCreated, done, err)
-		}
-
-		if x.enrollment != nil { // a reusable invite
-			done, err := live.Enroll(ctx, x.enrollment)
-			return x.writeChangeResult(http.StatusCreated, done, err)
-		}
-
-		done, err := live.Change(ctx, string(inviteRedeem), bus.AuditEntry{User: x.key.NKey()}, func() (change.Result, error) {
-			return live.Store.RedeemInvite(ctx, string(in.Token), x.key, bus.Handle(in.Handle))
-		})
+		done, err := a.enroll(x, in)
 		return x.writeChangeResult(http.StatusCreated, done, err)
 	}
 	return o
+}
+
+// enroll registers the key that signed the request, by whichever credential the auth middleware has verified.
+func (a *api) enroll(x *exchange, in *apibody.Enroll) (bus.Change, error) {
+	// Finish the change even if the client disconnects. The caller isn't a user yet, so there are no permissions to
+	// check again.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(x.r.Context()), a.changeTimeout)
+	defer cancel()
+	live := a.adminAs(x.newCaller(), func(access.State) error { return nil })
+
+	if x.token != nil {
+		done, err := admin.LiveAccounts{Live: live}.SignIn(ctx, *x.token, x.key, bus.Handle(in.Handle), in.Replace)
+		if err == nil && done.Ended != nil { // the sign-in replaced the user's earlier key; admins have an alert for that
+			a.metrics.selfRotations.Inc()
+		}
+		return done, err
+	}
+
+	if x.enrollment != nil { // a reusable invite
+		return live.Enroll(ctx, x.enrollment)
+	}
+
+	return live.Change(ctx, string(inviteRedeem), bus.AuditEntry{User: x.key.NKey()}, func() (change.Result, error) {
+		return live.Store.RedeemInvite(ctx, string(in.Token), x.key, bus.Handle(in.Handle))
+	})
 }
 
 // inviteOperations returns the routes for invites.

@@ -222,9 +222,10 @@ func readOperation[In, Out any](s route.Spec, act action, h handler[In, Out]) op
 		// the caller's access.
 		release, err := a.view.Decide(x.caller.key, func(state access.State) error {
 			c, err := a.reauthorize(state, x.caller, act, in)
-			if err == nil {
-				out, err = h(a, x.r.Context(), c, in)
+			if err != nil {
+				return err
 			}
+			out, err = h(a, x.r.Context(), c, in)
 			return err
 		})
 		release()
@@ -321,7 +322,10 @@ func (a *api) reauthorize(state access.State, c *caller, act action, in any) (*c
 	}
 
 	t := targetOf(&updated, in)
-	return &updated, cmp.Or(checkPermission(updated.principal(), act, t), t.checkRoomStatus(act))
+	if err := checkPermission(updated.principal(), act, t); err != nil {
+		return &updated, err
+	}
+	return &updated, t.checkRoomStatus(act)
 }
 
 // writeChangeResult sends the response to a write request. The status is successStatus for a new change that all

@@ -37,44 +37,58 @@ func publishStreamOperation() operation {
 
 	return newOperation[publishStreamQuery, emptyRequest](spec, publishStreamOpen, []int{http.StatusSwitchingProtocols},
 		func(a *api, x *exchange, in *publishStreamQuery) error {
-			if localNode := a.view.Config().Node; string(in.Node) != localNode {
-				return bus.E(bus.Conflict, "this is node %s", localNode)
-			}
-			if !matchesTLSBinding(x.r.TLS, in.Binding) {
-				return bus.E(bus.Conflict,
-					"the request was signed for another TLS connection: a proxy between the client and this node is terminating TLS")
-			}
-			if !slices.ContainsFunc(x.caller.access.Rooms, func(g access.Grant) bool { return g.Durable && g.Role.MayPublish() }) {
-				return bus.E(bus.Forbidden, "you do not have write access to any durable room")
-			}
-
-			release, err := slots.Acquire(x.caller.key)
-			if err != nil {
+			if err := a.checkPublishStream(x, in); err != nil {
 				return err
 			}
-			conn, buffered, err := http.NewResponseController(x.w).Hijack()
-			if err != nil {
-				release()
-				return invalidf("a publish stream needs HTTP/1.1")
-			}
-
-			x.status = http.StatusSwitchingProtocols
-			publisher := recorder.Caller{
-				Key: x.caller.key, Access: x.caller.access, From: conn.RemoteAddr().String(),
-				Name: strings.ToValidUTF8(in.Name, ""),
-			}
-			sentTooEarly := buffered.Reader.Buffered() > 0 // a client must wait for the response before it sends anything
-			go func() {
-				defer release()
-				defer x.auth.conns.OnConnState(conn, http.StateClosed) // net/http doesn't report the close of a hijacked connection
-				if sentTooEarly {
-					line.ForceClose(conn)
-					return
-				}
-				a.recorder.PublishStreams.Serve(conn, publisher)
-			}()
-			return nil
+			return a.startPublishStream(x, in.Name, slots)
 		})
+}
+
+// checkPublishStream checks that the request is meant for this node and this TLS connection, and that the caller has a
+// use for the stream.
+func (a *api) checkPublishStream(x *exchange, in *publishStreamQuery) error {
+	if localNode := a.view.Config().Node; string(in.Node) != localNode {
+		return bus.E(bus.Conflict, "this is node %s", localNode)
+	}
+	if !matchesTLSBinding(x.r.TLS, in.Binding) {
+		return bus.E(bus.Conflict,
+			"the request was signed for another TLS connection: a proxy between the client and this node is terminating TLS")
+	}
+	if !slices.ContainsFunc(x.caller.access.Rooms, func(g access.Grant) bool { return g.Durable && g.Role.MayPublish() }) {
+		return bus.E(bus.Forbidden, "you do not have write access to any durable room")
+	}
+	return nil
+}
+
+// startPublishStream takes over the request's connection, and has the recorder serve it in the background. The stream
+// holds one of slots until it ends.
+func (a *api) startPublishStream(x *exchange, clientName string, slots *throttle.Semaphore) error {
+	release, err := slots.Acquire(x.caller.key)
+	if err != nil {
+		return err
+	}
+	conn, buffered, err := http.NewResponseController(x.w).Hijack()
+	if err != nil {
+		release()
+		return invalidf("a publish stream needs HTTP/1.1")
+	}
+
+	x.status = http.StatusSwitchingProtocols
+	publisher := recorder.Caller{
+		Key: x.caller.key, Access: x.caller.access, From: conn.RemoteAddr().String(),
+		Name: strings.ToValidUTF8(clientName, ""),
+	}
+	sentTooEarly := buffered.Reader.Buffered() > 0 // a client must wait for the response before it sends anything
+	go func() {
+		defer release()
+		defer x.auth.conns.OnConnState(conn, http.StateClosed) // net/http doesn't report the close of a hijacked connection
+		if sentTooEarly {
+			line.ForceClose(conn)
+			return
+		}
+		a.recorder.PublishStreams.Serve(conn, publisher)
+	}()
+	return nil
 }
 
 // matchesTLSBinding reports whether a publish stream request was signed for the TLS connection on which it

@@ -76,22 +76,7 @@ func (m *authMiddleware) checkUpgrade(x *exchange) error {
 // findUser returns the key of the user who owns a credential that nats-server has accepted. ok is false for the
 // credential of a service or an operator.
 func (m *authMiddleware) findUser(ctx context.Context, c access.Credential) (key bus.UserKey, ok bool) {
-	find := func() (bus.UserKey, bool) {
-		state := m.cfg.View.State()
-		if id, isToken := bus.LoginTokenID(c.Token); isToken {
-			u, known := state.TokenHolder(id)
-			return u.Key, known
-		}
-		if c.WorkloadToken != "" {
-			verdict := workload.Decide(state, c.WorkloadToken)
-			return verdict.Machine.Key, verdict.IsFromOwner // IsFromOwner: signed for the repository or project that the login names
-		}
-		key, _ := bus.ParseUserKey(c.NKey) // no user has the zero key
-		_, _, known := state.User(key)
-		return key, known
-	}
-
-	if key, ok = find(); ok {
+	if key, ok := ownerOf(m.cfg.View.State(), c); ok {
 		return key, true
 	}
 
@@ -100,9 +85,24 @@ func (m *authMiddleware) findUser(ctx context.Context, c access.Credential) (key
 	ctx, cancel := context.WithTimeout(ctx, authTimeout)
 	defer cancel()
 	if m.cfg.View.Barrier(ctx) != nil {
-		return key, false
+		return bus.UserKey{}, false
 	}
-	return find()
+	return ownerOf(m.cfg.View.State(), c)
+}
+
+// ownerOf returns the key of the user to whom credential c belongs in state. ok is false if there is no such user.
+func ownerOf(state access.State, c access.Credential) (_ bus.UserKey, ok bool) {
+	if id, isToken := bus.LoginTokenID(c.Token); isToken {
+		u, known := state.TokenHolder(id)
+		return u.Key, known
+	}
+	if c.WorkloadToken != "" {
+		verdict := workload.Decide(state, c.WorkloadToken)
+		return verdict.Machine.Key, verdict.IsFromOwner // IsFromOwner: signed for the repository or project that the login names
+	}
+	key, _ := bus.ParseUserKey(c.NKey) // no user has the zero key
+	_, _, known := state.User(key)
+	return key, known
 }
 
 var errOrigin = bus.E(bus.Forbidden, "web pages from this origin are not allowed to use unibus").

@@ -75,37 +75,43 @@ func readKeyPair(certFile, keyFile string) (tls.Certificate, error) {
 // withIssuer returns a DER chain of leaf and the CA in caFile that signed it. If no CA in the file signed leaf, the
 // chain contains only leaf.
 func withIssuer(leaf *x509.Certificate, caFile string) ([][]byte, error) {
-	rest, err := userfile.ReadText(caFile)
+	caPEM, err := userfile.ReadText(caFile)
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the CA: %w", err)
 	}
 
-	for {
-		var block *pem.Block
-		if block, rest = pem.Decode(rest); block == nil {
-			return [][]byte{leaf.Raw}, nil
-		}
+	for _, block := range pemBlocks(caPEM) {
 		ca, err := x509.ParseCertificate(block.Bytes)
 		if err == nil && leaf.CheckSignatureFrom(ca) == nil {
 			return [][]byte{leaf.Raw, ca.Raw}, nil
 		}
+	}
+	return [][]byte{leaf.Raw}, nil
+}
+
+// pemBlocks returns the PEM blocks in text.
+func pemBlocks(text []byte) (blocks []*pem.Block) {
+	for {
+		block, rest := pem.Decode(text)
+		if block == nil {
+			return blocks
+		}
+		blocks = append(blocks, block)
+		text = rest
 	}
 }
 
 // ClientCA returns the certificates in the node's CA file as PEM, or "" if the file is unreadable. During a CA rotation, they include
 // both the old and the new CA. Anything else in the file is left out, in case it is a key.
 func (c *Certificates) ClientCA() string {
-	rest, _ := userfile.ReadText(c.caFile)
+	caPEM, _ := userfile.ReadText(c.caFile)
 	var certificates []byte
-	for {
-		var block *pem.Block
-		if block, rest = pem.Decode(rest); block == nil {
-			return string(certificates)
-		}
+	for _, block := range pemBlocks(caPEM) {
 		if block.Type == "CERTIFICATE" {
 			certificates = append(certificates, pem.EncodeToMemory(block)...)
 		}
 	}
+	return string(certificates)
 }
 
 // newestModTime returns the newest modification time of the files.

@@ -84,35 +84,7 @@ type jsonObject map[string]any
 // are not in their table.
 func Build(version string, routes []route.Route) []byte {
 	schemas := schema.NewResponseBuilder()
-	problemSchema := schemas.For(reflect.TypeFor[protocol.Problem]())
-
-	// The error responses are shared by all operations.
-	responses := jsonObject{}
-	for status, text := range statusDescriptions {
-		if status < http.StatusBadRequest {
-			continue
-		}
-		headers := jsonObject{"X-Request-Id": jsonObject{"$ref": "#/components/headers/RequestId"}}
-		switch status {
-		case http.StatusServiceUnavailable, http.StatusTooManyRequests:
-			headers[protocol.EffectHeader] = jsonObject{
-				"description": "The value none means that nothing was changed, so it is safe to try another node.",
-				"schema":      schema.Enum("", protocol.EffectNone),
-			}
-			headers["Retry-After"] = jsonObject{"description": "How many seconds to wait before retrying.", "schema": jsonObject{"type": "integer", "minimum": 1}}
-		case http.StatusUnauthorized:
-			headers["WWW-Authenticate"] = jsonObject{"schema": jsonObject{"type": "string"}}
-			headers[protocol.HostStatusHeader] = jsonObject{
-				"description": "Sent if the Host header caused the failure. The value unknown means that the API doesn't serve that name, " +
-					"and changed means that it differs from " + protocol.RequestedHostHeader + ", usually because a proxy rewrote it.",
-				"schema": schema.Enum("", protocol.HostUnknown, protocol.HostChanged),
-			}
-		}
-		responses[strconv.Itoa(status)] = jsonObject{
-			"description": text, "headers": headers,
-			"content": jsonObject{"application/problem+json": jsonObject{"schema": problemSchema, "example": exampleProblem(status)}},
-		}
-	}
+	responses := errorResponses(schemas)
 
 	paths := jsonObject{}
 	for _, o := range routes {
@@ -148,21 +120,7 @@ func Build(version string, routes []route.Route) []byte {
 				"description": "An ID that you can search for in the node's log and the audit log.",
 				"schema":      jsonObject{"type": "string"},
 			}},
-			"securitySchemes": jsonObject{
-				"signature": jsonObject{
-					"type": "apiKey", "in": "header", "name": "Signature",
-					"description": "An HTTP message signature (RFC 9421) made with the user's key, sent along with the Signature-Input and " +
-						"Content-Digest headers. docs/design/protocol.md, section 7.1, specifies what to sign.",
-				},
-				"hookSecret": jsonObject{
-					"type": "http", "scheme": "bearer",
-					"description": "The secret of a webhook or read token. You can also send it as the password in basic authentication, or " +
-						"in the X-Gitlab-Token header.",
-				},
-				"metricsSecret": jsonObject{
-					"type": "http", "scheme": "bearer", "description": "The secret that `unibusctl monitoring config` creates for Prometheus.",
-				},
-			},
+			"securitySchemes": securitySchemes,
 		},
 	}
 
@@ -174,6 +132,55 @@ func Build(version string, routes []route.Route) []byte {
 	return append(out, '\n')
 }
 
+// errorResponses returns, by status, the error responses that all operations share.
+func errorResponses(schemas *schema.Builder) jsonObject {
+	problemSchema := schemas.For(reflect.TypeFor[protocol.Problem]())
+	responses := jsonObject{}
+	for status, text := range statusDescriptions {
+		if status < http.StatusBadRequest {
+			continue
+		}
+		headers := jsonObject{"X-Request-Id": jsonObject{"$ref": "#/components/headers/RequestId"}}
+		switch status {
+		case http.StatusServiceUnavailable, http.StatusTooManyRequests:
+			headers[protocol.EffectHeader] = jsonObject{
+				"description": "The value none means that nothing was changed, so it is safe to try another node.",
+				"schema":      schema.Enum("", protocol.EffectNone),
+			}
+			headers["Retry-After"] = jsonObject{"description": "How many seconds to wait before retrying.", "schema": jsonObject{"type": "integer", "minimum": 1}}
+		case http.StatusUnauthorized:
+			headers["WWW-Authenticate"] = jsonObject{"schema": jsonObject{"type": "string"}}
+			headers[protocol.HostStatusHeader] = jsonObject{
+				"description": "Sent if the Host header caused the failure. The value unknown means that the API doesn't serve that name, " +
+					"and changed means that it differs from " + protocol.RequestedHostHeader + ", usually because a proxy rewrote it.",
+				"schema": schema.Enum("", protocol.HostUnknown, protocol.HostChanged),
+			}
+		}
+		responses[strconv.Itoa(status)] = jsonObject{
+			"description": text, "headers": headers,
+			"content": jsonObject{"application/problem+json": jsonObject{"schema": problemSchema, "example": exampleProblem(status)}},
+		}
+	}
+	return responses
+}
+
+// securitySchemes describes the ways in which a request can be authenticated.
+var securitySchemes = jsonObject{
+	"signature": jsonObject{
+		"type": "apiKey", "in": "header", "name": "Signature",
+		"description": "An HTTP message signature (RFC 9421) made with the user's key, sent along with the Signature-Input and " +
+			"Content-Digest headers. docs/design/protocol.md, section 7.1, specifies what to sign.",
+	},
+	"hookSecret": jsonObject{
+		"type": "http", "scheme": "bearer",
+		"description": "The secret of a webhook or read token. You can also send it as the password in basic authentication, or " +
+			"in the X-Gitlab-Token header.",
+	},
+	"metricsSecret": jsonObject{
+		"type": "http", "scheme": "bearer", "description": "The secret that `unibusctl monitoring config` creates for Prometheus.",
+	},
+}
+
 // binarySchema is the schema of a body that is not JSON.
 var binarySchema = jsonObject{"type": "string", "format": "binary"}
 
@@ -181,20 +188,7 @@ var binarySchema = jsonObject{"type": "string", "format": "binary"}
 func describeRoute(o route.Route, schemas *schema.Builder) jsonObject {
 	doc := jsonObject{"operationId": o.ID, "tags": []string{o.Tag}, "summary": o.Summary, "description": o.Detail}
 
-	var params []jsonObject
-	for _, p := range o.Shape.Params {
-		s := *p.Schema // a copy, because the description moves from the schema to the parameter
-		param := jsonObject{"name": p.Name, "in": p.Location, "schema": &s}
-		if s.Description != "" {
-			param["description"] = s.Description
-			s.Description = ""
-		}
-		if p.Location == "path" {
-			param["required"] = true
-		}
-		params = append(params, param)
-	}
-	if params != nil {
+	if params := describeParameters(o); params != nil {
 		doc["parameters"] = params
 	}
 
@@ -212,6 +206,30 @@ func describeRoute(o route.Route, schemas *schema.Builder) jsonObject {
 		}
 	}
 
+	doc["responses"] = describeResponses(o, schemas)
+	return doc
+}
+
+// describeParameters describes the path, query and header parameters of o.
+func describeParameters(o route.Route) []jsonObject {
+	var params []jsonObject
+	for _, p := range o.Shape.Params {
+		s := *p.Schema // a copy, because the description moves from the schema to the parameter
+		param := jsonObject{"name": p.Name, "in": p.Location, "schema": &s}
+		if s.Description != "" {
+			param["description"] = s.Description
+			s.Description = ""
+		}
+		if p.Location == "path" {
+			param["required"] = true
+		}
+		params = append(params, param)
+	}
+	return params
+}
+
+// describeResponses describes the responses of o by status, and adds their schemas to schemas.
+func describeResponses(o route.Route, schemas *schema.Builder) jsonObject {
 	responses := jsonObject{}
 	headers := jsonObject{"X-Request-Id": jsonObject{"$ref": "#/components/headers/RequestId"}}
 	content := jsonObject{"application/json": jsonObject{"schema": schemas.For(o.ResponseType), "example": o.Response}}
@@ -242,8 +260,7 @@ func describeRoute(o route.Route, schemas *schema.Builder) jsonObject {
 	for _, status := range append(slices.Clone(o.Errors), commonErrorStatuses...) {
 		responses[strconv.Itoa(status)] = jsonObject{"$ref": fmt.Sprintf("#/components/responses/%d", status)}
 	}
-	doc["responses"] = responses
-	return doc
+	return responses
 }
 
 // exampleProblem returns an example problem document for an HTTP status, for the OpenAPI document. It is built by the

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/internal/control/audit"
 )
 
+// StatusByCode has the usual HTTP status of each error code.
 var StatusByCode = map[bus.Code]int{
 	bus.Invalid: http.StatusBadRequest, bus.Unauthenticated: http.StatusUnauthorized, bus.Forbidden: http.StatusForbidden,
 	bus.NotFound: http.StatusNotFound, bus.Conflict: http.StatusConflict, bus.Unavailable: http.StatusServiceUnavailable,
@@ -28,6 +29,7 @@ type tooLargeError struct{ error }
 
 func (e tooLargeError) Unwrap() error { return e.error }
 
+// BodyTooLarge returns the error for a request body of more than limit bytes.
 func BodyTooLarge(limit int64) error {
 	return tooLargeError{bus.E(bus.Invalid, "the body is larger than %d KiB", limit>>10)}
 }
@@ -115,11 +117,13 @@ func New(err error, requestID string) (protocol.Problem, http.Header) {
 	return p, header
 }
 
+// WriteJSON sends v as a response of type application/json.
 func WriteJSON(w http.ResponseWriter, status int, v any) {
 	w.Header().Set("Content-Type", "application/json")
 	WriteBody(w, status, v)
 }
 
+// WriteBody sends v as JSON, with the Content-Type that the caller has set.
 func WriteBody(w http.ResponseWriter, status int, v any) {
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("X-Content-Type-Options", "nosniff")

@@ -55,6 +55,7 @@ func stringSchema(pattern, description string) Schema {
 	return Schema{Type: "string", Pattern: pattern, Description: description}
 }
 
+// Enum returns the schema of a string that must be one of values.
 func Enum[T ~string](description string, values ...T) Schema {
 	s := Schema{Type: "string", Description: description}
 	for _, v := range values {

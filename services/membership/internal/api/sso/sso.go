@@ -242,15 +242,13 @@ func checkTokenType(rawToken, clientID string, audience []string, claims claimSe
 		Typ string `json:"typ"`
 	}
 	decoded, err := base64.RawURLEncoding.DecodeString(encodedHeader)
-	if err == nil {
-		err = json.Unmarshal(decoded, &header)
+	if err != nil || json.Unmarshal(decoded, &header) != nil {
+		return "its header cannot be read"
 	}
 
 	hasScope := claims["scope"] != nil || claims["scp"] != nil
 	provesIDToken := checksNonce || claims["azp"] != nil || claims["at_hash"] != nil
 	switch {
-	case err != nil:
-		return "its header cannot be read"
 	case header.Typ != "" && !strings.EqualFold(header.Typ, "JWT"):
 		return fmt.Sprintf("it is a token of type %.40q", header.Typ)
 	case stringClaim("typ") != "" && !slices.Contains([]string{"ID", "JWT"}, stringClaim("typ")): // Keycloak puts the type in a claim

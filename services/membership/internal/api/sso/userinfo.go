@@ -64,14 +64,15 @@ func (c *userinfoClient) fetch(ctx context.Context, token *oidc.IDToken, clientI
 	}
 
 	info, err := c.provider.UserInfo(oidc.ClientContext(ctx, c.http), oauth2.StaticTokenSource(&oauth2.Token{AccessToken: accessToken}))
+	if err != nil {
+		return nil, userinfoUnavailable(errors.New(redactToken(err.Error(), accessToken)))
+	}
 	var claims claimSet
-	if err == nil {
-		err = info.Claims(&claims)
+	if err := info.Claims(&claims); err != nil {
+		return nil, userinfoUnavailable(errors.New(redactToken(err.Error(), accessToken)))
 	}
 
 	switch {
-	case err != nil:
-		return nil, userinfoUnavailable(errors.New(redactToken(err.Error(), accessToken)))
 	case info.Subject == "": // such as an error document with status 200
 		return nil, userinfoUnavailable(errors.New("its response has no subject"))
 	case info.Subject != token.Subject:

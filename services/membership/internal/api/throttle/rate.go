@@ -48,6 +48,7 @@ type RateLimiter[K comparable] struct {
 	current, previous map[K]*rate.Limiter
 }
 
+// NewRateLimiter returns a RateLimiter that allows each key the rate r.
 func NewRateLimiter[K comparable](r Rate) *RateLimiter[K] {
 	return &RateLimiter[K]{Rate: r, current: map[K]*rate.Limiter{}}
 }
@@ -59,7 +60,8 @@ func (l *RateLimiter[K]) Allow(key K, now time.Time) (wait time.Duration, ok boo
 	bucket := l.current[key]
 	if bucket == nil {
 		// Carry the bucket over from the previous map, or else start a full one.
-		if bucket = l.previous[key]; bucket == nil {
+		bucket = l.previous[key]
+		if bucket == nil {
 			bucket = rate.NewLimiter(rate.Limit(l.Rate.PerSecond), l.Rate.Burst)
 		}
 

@@ -20,6 +20,8 @@ type Semaphore struct {
 	perUser map[bus.UserKey]int
 }
 
+// NewSemaphore returns a Semaphore with limit slots, of which one user may hold perUserLimit. what names the slots in
+// error messages.
 func NewSemaphore(what string, limit, perUserLimit int) *Semaphore {
 	return &Semaphore{resourceName: what, maxTotal: limit, maxPerUser: perUserLimit, perUser: map[bus.UserKey]int{}}
 }
@@ -48,6 +50,7 @@ func (s *Semaphore) Acquire(user bus.UserKey) (release func(), err error) {
 	}, nil
 }
 
+// InUse returns the number of slots that are taken.
 func (s *Semaphore) InUse() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -140,9 +140,11 @@ func decompress(encoding string, body []byte) (text []byte, err error) {
 		return nil, bus.E(bus.Invalid, "unsupported Content-Encoding %.20q: send the body uncompressed, or with gzip", encoding)
 	}
 
-	if err == nil {
-		text, err = readWithinLimit(r)
+	if err != nil {
+		return nil, bus.E(bus.Invalid, "the body does not match its Content-Encoding: %w", err)
 	}
+
+	text, err = readWithinLimit(r)
 	if err != nil && !errors.Is(err, errHookBodyTooLarge) {
 		return nil, bus.E(bus.Invalid, "the body does not match its Content-Encoding: %w", err)
 	}

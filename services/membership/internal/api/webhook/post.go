@@ -224,7 +224,6 @@ func headerSecret(r *http.Request) string {
 // charged to the hook's creator, or to the hook itself if the request is signed or the creator has no user key.
 func (wh *Handler) ingestMessage(x *Exchange, hookAccess *access.Access, topic string) Response {
 	signature, _ := x.Request.Body.(*signedBody) // nil if a secret has authenticated the request
-	hookConfig := hookAccess.User.Hook
 
 	// Charge the creator's current key, so that hooks created under an earlier key share the same slots. A signed
 	// request isn't verified yet, and must not use the creator's slots.
@@ -266,11 +265,16 @@ func (wh *Handler) ingestMessage(x *Exchange, hookAccess *access.Access, topic s
 	}
 	defer releaseInFlight()
 
-	// Turn the body into a message.
 	envelope := recorder.Message{Sender: hookAccess.User.Key, RateKey: rateKey, Topic: topic}
+	return wh.storeBody(x, hookAccess.User, envelope, received)
+}
+
+// storeBody turns the body that the webhook hookUser has sent into a message, and stores it with the sender and topic of
+// envelope.
+func (wh *Handler) storeBody(x *Exchange, hookUser record.User, envelope recorder.Message, received hookBody) Response {
 	body, err := received.text(x.Request.Header)
 	if errors.Is(err, errHookBodyTooLarge) {
-		return wh.rejectOversized(x, hookAccess.User, envelope, received.oversizedAlert, err.Error())
+		return wh.rejectOversized(x, hookUser, envelope, received.oversizedAlert, err.Error())
 	}
 	if err != nil {
 		return Response{Status: http.StatusBadRequest, text: err.Error()}
@@ -278,14 +282,14 @@ func (wh *Handler) ingestMessage(x *Exchange, hookAccess *access.Access, topic s
 	if len(body) == 0 {
 		return Response{Status: http.StatusBadRequest, text: "the message is empty"}
 	}
-	parsed, ok := wh.parseMessage(x.Request.Context(), topic, body, hookConfig.Template)
+	parsed, ok := wh.parseMessage(x.Request.Context(), envelope.Topic, body, hookUser.Hook.Template)
 	if !ok {
 		return wh.unavailable(x, "concurrency")
 	}
 
-	response := wh.storeMessage(x, hookAccess.User, envelope, parsed)
+	response := wh.storeMessage(x, hookUser, envelope, parsed)
 	if response.Status == http.StatusRequestEntityTooLarge {
-		return wh.rejectOversized(x, hookAccess.User, envelope, hook.ReadOversized(bytes.NewReader(body)), response.text)
+		return wh.rejectOversized(x, hookUser, envelope, hook.ReadOversized(bytes.NewReader(body)), response.text)
 	}
 	return response
 }

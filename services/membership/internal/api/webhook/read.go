@@ -164,16 +164,22 @@ func (wh *Handler) handleRead(x *Exchange) Response {
 		x.Writer.Header().Add(warningHeader, q.warning)
 	}
 
+	return wh.readWithinLimits(x, secretHash, tokenAccess.User, q)
+}
+
+// readWithinLimits serves an authorized read, once it has a slot for a reader that waits or for one that doesn't.
+// tokenUser is the user record of the read token.
+func (wh *Handler) readWithinLimits(x *Exchange, secretHash string, tokenUser record.User, q readQuery) Response {
 	// Extend the server's deadlines, which would otherwise end the request while it waits.
 	control := http.NewResponseController(x.Writer)
 	_ = control.SetReadDeadline(time.Now().Add(q.wait + readResponseTimeout))
 	_ = control.SetWriteDeadline(time.Now().Add(q.wait + readResponseTimeout))
 
 	if q.wait > 0 && !q.newest {
-		release, err := wh.longPolls.Acquire(tokenAccess.User.Key)
+		release, err := wh.longPolls.Acquire(tokenUser.Key)
 		if err == nil {
 			defer release()
-			return wh.longPoll(x, secretHash, tokenAccess.User, q)
+			return wh.longPoll(x, secretHash, tokenUser, q)
 		}
 		// The node or this token has used up its long poll slots, and waiting readers must not shut out others. Fall
 		// back to a single read. The pause limits how fast such a reader can poll.
@@ -186,13 +192,13 @@ func (wh *Handler) handleRead(x *Exchange) Response {
 
 	// Reads that don't wait have their own concurrency limit, per creator of the token. A creator is identified by
 	// their first key, which a key rotation doesn't change.
-	creator, _ := bus.ParseUserKey(tokenAccess.User.CreatedBy) // an owner of the room, so this is a key
+	creator, _ := bus.ParseUserKey(tokenUser.CreatedBy) // an owner of the room, so this is a key
 	release, err := wh.shortPolls.Acquire(wh.view.State().Person(creator).First)
 	if err != nil {
 		return wh.retryLater(x, "concurrency", err.Error())
 	}
 	defer release()
-	return wh.longPoll(x, secretHash, tokenAccess.User, q)
+	return wh.longPoll(x, secretHash, tokenUser, q)
 }
 
 // longPoll reads a room repeatedly, until there is something to return or q.wait has elapsed. hook is the user record
@@ -237,7 +243,8 @@ func (wh *Handler) longPoll(x *Exchange, secretHash string, hook record.User, q 
 // lost contact with a quorum, so its state may be stale.
 func (wh *Handler) authorizeReader(hash string, fn func(state access.State)) (a *access.Access, err error) {
 	err = wh.view.Recheck(func(state access.State) error {
-		if a = access.LookupReadToken(state, hash); a != nil {
+		a = access.LookupReadToken(state, hash)
+		if a != nil {
 			fn(state)
 		}
 		return nil
@@ -308,37 +315,12 @@ func encodeReadResponse(state access.State, room bus.RoomID, q readQuery, result
 		_ = encoder.Encode(restoredLine{result.Skipped.NextOutside(result.after)})
 	}
 
-	// Tell the reader how many messages it has missed. Lost counts those that the cluster has lost. Missing is the
-	// total, which can also include expired ones.
-	var missing missingLine
-	for _, gap := range result.Lost {
-		if gap.Last < nextSeq { // later gaps are reported when the cursor reaches them
-			missing.Lost += gap.Last - gap.First + 1
-		}
-	}
-	// Expired messages count only if the reader gave a cursor. They don't count in state rooms and job rooms
-	// (IsSparse), where a gap is only a replaced value or a finished job.
-	missing.Missing = missing.Lost
-	if q.hasCursor && !roomRecord.Retention.IsSparse() {
-		// Take all sequences that the cursor moves past, and subtract those that were returned, deleted or skipped. For
-		// example, it moves from after 10 to after 20. With 6 messages returned and 1 deleted, 3 are missing.
-		missing.Missing = roomRecord.Hidden.Union(result.Skipped).CountOutside(result.after+1, nextSeq-1) - uint64(len(messages))
-	}
-	if missing.Missing > 0 {
+	if missing := countMissing(roomRecord, q, result, nextSeq, len(messages)); missing.Missing > 0 {
 		_ = encoder.Encode(missing)
 	}
 
-	// Name the sender only if they have a membership in this room, or are one of its webhooks.
 	for _, m := range messages {
-		var senderName bus.Handle
-		var hookName bus.HookName
-		u, _, _ := state.User(m.Sender)
-		if _, _, isMember := state.Membership(room, m.Sender); isMember {
-			senderName = u.Handle
-		} else if u.Kind().IsHook() && u.Hook.Room == room {
-			senderName = u.Handle
-			hookName = u.Hook.Name
-		}
+		senderName, hookName := nameSender(state, room, m.Sender)
 		_ = encoder.Encode(m.ToReceived(room, senderName, hookName, m.Seq+1)) // can't fail, because any embedded JSON is valid
 	}
 
@@ -379,4 +361,38 @@ func allowCrossOrigin(x *Exchange) error {
 	x.Writer.Header().Set("Access-Control-Expose-Headers", "Retry-After, "+warningHeader)
 	x.Writer.Header().Set("Vary", "Origin")
 	return nil
+}
+
+// countMissing counts the messages that a reader misses as its cursor moves to nextSeq, given how many were returned.
+// Lost counts those that the cluster has lost. Missing is the total, which can also include expired ones.
+func countMissing(roomRecord bus.Room, q readQuery, result readResult, nextSeq uint64, returned int) missingLine {
+	var missing missingLine
+	for _, gap := range result.Lost {
+		if gap.Last < nextSeq { // later gaps are reported when the cursor reaches them
+			missing.Lost += gap.Last - gap.First + 1
+		}
+	}
+
+	// Expired messages count only if the reader gave a cursor. They don't count in state rooms and job rooms
+	// (IsSparse), where a gap is only a replaced value or a finished job.
+	missing.Missing = missing.Lost
+	if q.hasCursor && !roomRecord.Retention.IsSparse() {
+		// Take all sequences that the cursor moves past, and subtract those that were returned, deleted or skipped. For
+		// example, it moves from after 10 to after 20. With 6 messages returned and 1 deleted, 3 are missing.
+		missing.Missing = roomRecord.Hidden.Union(result.Skipped).CountOutside(result.after+1, nextSeq-1) - uint64(returned)
+	}
+	return missing
+}
+
+// nameSender returns the username of a sender who has a membership in room. For one of the room's webhooks it also
+// returns the hook's name. Any other sender stays unnamed.
+func nameSender(state access.State, room bus.RoomID, sender bus.UserKey) (bus.Handle, bus.HookName) {
+	u, _, _ := state.User(sender)
+	if _, _, isMember := state.Membership(room, sender); isMember {
+		return u.Handle, ""
+	}
+	if u.Kind().IsHook() && u.Hook.Room == room {
+		return u.Handle, u.Hook.Name
+	}
+	return "", ""
 }

@@ -46,20 +46,8 @@ func (r readResult) conflictText(room bus.RoomID) string {
 // empty result makes the caller wait and try again.
 func (wh *Handler) readPage(ctx context.Context, tokenUser record.User, q readQuery, isFinal bool) (out readResult, err error) {
 	room := tokenUser.Hook.Room
-	out.after = q.after
-	out.at = q.at
-
-	if q.newest { // the reader wants no messages, only a cursor at the end of the room
-		newest, err := wh.recorder.Latest(ctx, room, 1)
-		if err != nil {
-			return out, err
-		}
-		out.after = newest.Last
-		out.at = wh.now()
-		if len(newest.Messages) > 0 {
-			out.at = newest.Messages[0].Time
-		}
-	} else if out.Page, err = wh.recorder.Messages(ctx, room, q.after, time.Time{}, recorder.MaxMessages); err != nil {
+	out, err = wh.readAtCursor(ctx, room, q)
+	if err != nil {
 		return out, err
 	}
 
@@ -72,7 +60,8 @@ func (wh *Handler) readPage(ctx context.Context, tokenUser record.User, q readQu
 	}
 
 	// The cursor is only a sequence number. A non-zero resumeAt rejects it, and tells the reader where to continue.
-	if out.resumeAt, err = wh.checkSequenceCursor(ctx, tokenUser, q); err != nil || out.resumeAt > 0 {
+	out.resumeAt, err = wh.checkSequenceCursor(ctx, tokenUser, q)
+	if err != nil || out.resumeAt > 0 {
 		return out, err
 	}
 
@@ -82,6 +71,27 @@ func (wh *Handler) readPage(ctx context.Context, tokenUser record.User, q readQu
 			out.resumeAt = lastSeq + 1
 			out.pastEnd = true
 		}
+	}
+	return out, nil
+}
+
+// readAtCursor reads the messages that follow the cursor q. For from=new it returns no messages, only a cursor at the end
+// of the room.
+func (wh *Handler) readAtCursor(ctx context.Context, room bus.RoomID, q readQuery) (out readResult, err error) {
+	out = readResult{after: q.after, at: q.at}
+	if !q.newest {
+		out.Page, err = wh.recorder.Messages(ctx, room, q.after, time.Time{} /* any time */, recorder.MaxMessages)
+		return out, err
+	}
+
+	newest, err := wh.recorder.Latest(ctx, room, 1)
+	if err != nil {
+		return out, err
+	}
+	out.after = newest.Last
+	out.at = wh.now()
+	if len(newest.Messages) > 0 {
+		out.at = newest.Messages[0].Time
 	}
 	return out, nil
 }
