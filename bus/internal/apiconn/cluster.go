@@ -107,7 +107,7 @@ func New(urls []string, cfg Config) *Cluster {
 // CloseIdleConnections closes the connections that no request is using.
 func (c *Cluster) CloseIdleConnections() { c.http.CloseIdleConnections() }
 
-// DialTLS connects to an API address, given as host:port, directly or through the proxy.
+// dialTLS connects to an API address, given as host:port, directly or through the proxy.
 func (c *Cluster) dialTLS(ctx context.Context, address string) (net.Conn, error) {
 	config, err := c.TLSConfig()
 	if err != nil {

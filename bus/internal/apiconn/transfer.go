@@ -101,4 +101,5 @@ const transferRetryTimeout = 40 * time.Second
 
 const transferRetryDelay = 300 * time.Millisecond
 
+// TransferBufferSize is the size of the buffers through which a file passes.
 const TransferBufferSize = 64 << 10

@@ -9,8 +9,10 @@ import (
 	"unibus.internal/bus/wire/userfile"
 )
 
+// DialTimeout limits opening a TCP connection.
 const DialTimeout = 1500 * time.Millisecond
 
+// TLSTimeout is the time allowed for a TLS handshake, on top of DialTimeout.
 const TLSTimeout = 2500 * time.Millisecond
 
 // LoadTLSConfig returns the TLS settings of a connection. It reads the CA file each time, so

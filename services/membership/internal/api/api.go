@@ -10,11 +10,11 @@
 //
 //  1. auth.go checks the per-address rate limit, lease, size, concurrency limit, signature, key status, per-key rate limit and
 //     nonce, in that order. Until the key is known to be an active user's, every failure gets the same response on every path.
-//  2. decode.go validates the parameters.
+//  2. Package schema validates the parameters.
 //  3. may.go checks the caller's permissions.
 //  4. For a change, package admin writes an audit entry. Before each write, operation.go repeats the checks that may be outdated.
 //
-// /hooks and /read use a token instead of a key (see webhook.Handler). /metrics/… uses a separate secret for Prometheus (see
+// /hooks and /read use a token instead of a key (see package webhook). /metrics/… uses a separate secret for Prometheus (see
 // package exposition).
 //
 // The route table in operations describes each route with its parameters, responses and errors. The

@@ -76,7 +76,7 @@ type exchange struct {
 	w    http.ResponseWriter
 	r    *http.Request
 	body []byte
-	// problem.BodyTooLarge is set if the body exceeds sig.MaxBody. Only the signature of the headers is verified
+	// bodyTooLarge is set if the body exceeds sig.MaxBody. Only the signature of the headers is verified
 	// then, and no operation runs.
 	bodyTooLarge bool
 	// digest is the signed body digest. If the operation reads the body itself, the handler must still
@@ -246,7 +246,7 @@ func (m *authMiddleware) acquireSlot(sem *throttle.Semaphore, k bus.UserKey) (re
 }
 
 // readBody reads the whole body into x.body, so that the signature check, the decoder and the handler all use the same
-// bytes. If the body exceeds sig.MaxBody, it sets x.problem.BodyTooLarge instead. It skips operations that read their body
+// bytes. If the body exceeds sig.MaxBody, it sets x.bodyTooLarge instead. It skips operations that read their body
 // later, such as file uploads.
 func (m *authMiddleware) readBody(x *exchange) error {
 	if x.op.DefersBodyRead() || x.r.ContentLength == 0 {

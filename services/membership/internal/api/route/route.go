@@ -48,5 +48,5 @@ func New[In, Out any](s Spec, statuses ...int) Route {
 	}
 }
 
-// revisioned is a response that describes one record. The revision of the record is its ETag.
+// Revisioned is a response that describes one record. The revision of the record is its ETag.
 type Revisioned interface{ Revision() uint64 }
