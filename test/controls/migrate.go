@@ -29,7 +29,7 @@ var migratePlanControls = []Control{
 	},
 	{
 		"generated-key-namesake", "an entry with generate_key takes over a user who has the same handle",
-		[]Edit{{"cli/unibusctl/internal/access/plan_users.go", "exists && want.GenerateKey && !IsGeneratedKey(current.SignPub)", "false"}},
+		[]Edit{{"cli/unibusctl/internal/access/plan_users.go", "want.GenerateKey && !IsGeneratedKey(current.SignPub)", "false"}},
 		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestGenerateKey"}},
 	},
 	{

@@ -244,25 +244,29 @@ func parse(r io.Reader, root *yaml.Node) (f File, err error) {
 		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
 	}
 
-	// Check that the file's version supports everything in it.
+	return f, f.checkSections()
+}
+
+// checkSections returns an error if f is empty, or if its version doesn't support everything in it.
+func (f File) checkSections() error {
 	switch {
 	case f.Version < 0 || f.Version > fileVersion3:
-		return f, bus.E(bus.Invalid, "nothing was changed: the file has version %d, but this release supports "+
+		return bus.E(bus.Invalid, "nothing was changed: the file has version %d, but this release supports "+
 			"only versions 1 to %d", f.Version, fileVersion3)
 	case f.Version < fileVersion3 && f.mentionsAuditors():
-		return f, bus.E(bus.Invalid, "nothing was changed: auditors need version: %d at the top of the file", fileVersion3)
+		return bus.E(bus.Invalid, "nothing was changed: auditors need version: %d at the top of the file", fileVersion3)
 	case f.Version < fileVersion3 && (f.mentionsAccounts() || f.Tests.mentionAccounts()):
-		return f, bus.E(bus.Invalid, "nothing was changed: accounts and default_account need version: %d at the top of the file", fileVersion3)
+		return bus.E(bus.Invalid, "nothing was changed: accounts and default_account need version: %d at the top of the file", fileVersion3)
 	case f.Version < fileVersion3 && f.mentionsQueuesOrInvites():
-		return f, bus.E(bus.Invalid, "nothing was changed: queues and invites need version: %d at the top of the file", fileVersion3)
+		return bus.E(bus.Invalid, "nothing was changed: queues and invites need version: %d at the top of the file", fileVersion3)
 	case f.Version < fileVersion3 && f.mentionsWorkloads():
-		return f, bus.E(bus.Invalid, "nothing was changed: issuers and workload_logins need version: %d at the top of the file", fileVersion3)
+		return bus.E(bus.Invalid, "nothing was changed: issuers and workload_logins need version: %d at the top of the file", fileVersion3)
 	// An empty file would match every cluster.
 	case f.SSO == nil && len(f.Issuers)+len(f.Users)+len(f.Rooms)+len(f.Accounts)+len(f.Invites)+len(f.Tests) == 0:
-		return f, bus.E(bus.Invalid, "nothing was changed: the file is empty: it defines no users, rooms, tests or sso settings").
+		return bus.E(bus.Invalid, "nothing was changed: the file is empty: it defines no users, rooms, tests or sso settings").
 			WithHint("check the command that wrote it, such as: unibusctl access export")
 	}
-	return f, nil
+	return nil
 }
 
 func (f File) mentionsQueuesOrInvites() bool {
@@ -552,9 +556,11 @@ func formatOptionalTime(t *time.Time) string {
 
 func parseMembership(s Member) (m membership, err error) {
 	roles, topics, hasTopics := strings.Cut(string(s), ",")
-	if m, err = parseRoles(roles); err == nil && hasTopics {
-		err = m.parseTopics(topics)
+	m, err = parseRoles(roles)
+	if err != nil || !hasTopics {
+		return m, err
 	}
+	err = m.parseTopics(topics)
 	return m, err
 }
 
@@ -579,12 +585,13 @@ func parseRoles(s string) (m membership, err error) {
 		return m, bus.E(bus.Invalid, "invalid membership %.80q: expected ROLE, ROLE until TIME, or ROLE until TIME then ROLE", s)
 	}
 
-	if m.role, err = bus.ParseRoomRole(words[0]); err == nil && len(words) > 1 {
-		m.until, err = parseTime(words[2])
+	if m.role, err = bus.ParseRoomRole(words[0]); err != nil || isPermanent {
+		return m, err
 	}
-	if err == nil && len(words) > 3 {
-		m.afterwards, err = bus.ParseRoomRole(words[4])
+	if m.until, err = parseTime(words[2]); err != nil || isTemporary {
+		return m, err
 	}
+	m.afterwards, err = bus.ParseRoomRole(words[4])
 	return m, err
 }
 

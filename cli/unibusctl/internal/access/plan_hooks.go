@@ -102,19 +102,25 @@ func (p *planner) parseHook(name bus.HookName, entry Hook) (request bus.NewHook,
 		request.Topic = entry.Topic // a read token has no default topic, and Validate rejects an explicit one
 	}
 
-	expiry, err = parseExpiry(entry.Expires)
-	if err == nil && expiry != nil && expiry.After(p.Now) {
+	if expiry, err = parseExpiry(entry.Expires); err != nil {
+		return request, expiry, err
+	}
+	if expiry != nil && expiry.After(p.Now) {
 		request.TTL = hookTTL(*expiry, p.Now)
 	}
-	if err == nil && entry.Expect != "" { // how long the hook may be silent before an alert is raised
-		request.Expect, err = bus.ParseSeconds(entry.Expect)
+	if entry.Expect != "" { // how long the hook may be silent before an alert is raised
+		if request.Expect, err = bus.ParseSeconds(entry.Expect); err != nil {
+			return request, expiry, err
+		}
 	}
 
-	_, templateErr := hook.Parse(request.Template)
-	if templateErr != nil {
-		templateErr = wording.ExplainSyntax(request.Template, templateErr)
+	if err := request.Validate(); err != nil {
+		return request, expiry, err
 	}
-	return request, expiry, cmp.Or(err, request.Validate(), templateErr)
+	if _, err := hook.Parse(request.Template); err != nil {
+		return request, expiry, wording.ExplainSyntax(request.Template, err)
+	}
+	return request, expiry, nil
 }
 
 // compareHook adds a note, with the command that fixes it, for each way in which an existing webhook differs from its

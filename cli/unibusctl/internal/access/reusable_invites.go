@@ -84,12 +84,12 @@ func parseAbsence(s string) (seconds int64, err error) {
 func (invite Invite) rooms() (rooms []bus.InvitedRoom, err error) {
 	for _, id := range slices.Sorted(maps.Keys(invite.Rooms)) {
 		m, err := parseMembership(invite.Rooms[id])
-		if err == nil && (m.until != nil || m.permanentRole() == "") { // the role is temporary, or isn't a direct membership
-			err = errors.New("an invite's room entry can set only a role and topics; to limit how long hosts have access, set expires or " +
-				"expires_after on the invite")
-		}
 		if err != nil {
 			return nil, fmt.Errorf("room %.64s: %w", id, err)
+		}
+		if m.until != nil || m.permanentRole() == "" { // the role is temporary, or isn't a direct membership
+			return nil, fmt.Errorf("room %.64s: an invite's room entry can set only a role and topics; to limit how long hosts have "+
+				"access, set expires or expires_after on the invite", id)
 		}
 		rooms = append(rooms, bus.InvitedRoom{Room: id, Role: m.role, Topics: m.topics})
 	}
@@ -99,15 +99,7 @@ func (invite Invite) rooms() (rooms []bus.InvitedRoom, err error) {
 // accounts parses the account grants that the invite gives, sorted by account.
 func (invite Invite) accounts() (accounts []bus.AccountAccess, err error) {
 	for _, name := range slices.Sorted(maps.Keys(invite.Accounts)) {
-		permissions, err := invite.Accounts[name].permissions()
-
-		// Then is the lesser grant that would follow an expiry.
-		if err == nil && (invite.Accounts[name].Expires != "" || invite.Accounts[name].Then != nil) {
-			err = errors.New("an invite's grant cannot have its own expiry")
-		}
-		if err == nil && invite.Accounts[name].MaxConnections != nil {
-			err = errors.New("an invite's grant cannot have max_connections")
-		}
+		permissions, err := invite.Accounts[name].sharedPermissions("an invite's grant")
 		if err != nil {
 			return nil, fmt.Errorf("account %.64s: %w", name, err)
 		}

@@ -92,26 +92,29 @@ func (e *Exporter) lockCursor(ctx context.Context, c dialog.Reporter, name strin
 	// LockFile can't be canceled, so call it in a goroutine.
 	locked := make(chan error, 1)
 	go func() { locked <- localfile.Lock(e.cursorFile) }()
-	for notified := false; ; {
+	slowNotice := time.After(time.Second)
+	for {
 		select {
-		case err = <-locked:
-			if err == nil {
-				err = e.loadCursor()
-			}
-			if err != nil {
-				e.Close()
-				return writeError(e.path, err)
-			}
-			return nil
+		case <-slowNotice:
+			c.Infof("another process is writing to %s: this export will continue when that process exits", e.path)
 		case <-ctx.Done():
 			return ctx.Err() // the process is about to exit, which releases the lock
-		case <-time.After(time.Second):
-			if !notified {
-				c.Infof("another process is writing to %s: this export will continue when that process exits", e.path)
-				notified = true
+		case err := <-locked:
+			if err != nil {
+				return e.closeAfter(err)
 			}
+			if err := e.loadCursor(); err != nil {
+				return e.closeAfter(err)
+			}
+			return nil
 		}
 	}
+}
+
+// closeAfter closes the export, which has failed with err, and returns the error to report.
+func (e *Exporter) closeAfter(err error) error {
+	e.Close()
+	return writeError(e.path, err)
 }
 
 func writeError(path string, err error) error {
@@ -191,10 +194,10 @@ func (e *Exporter) appendToFile(lines []byte) error {
 		}
 	}
 
-	if _, err = e.file.Write(lines); err == nil {
-		err = e.file.Sync()
+	if _, err := e.file.Write(lines); err != nil {
+		return errors.Join(err, e.file.Truncate(info.Size()))
 	}
-	if err != nil {
+	if err := e.file.Sync(); err != nil {
 		return errors.Join(err, e.file.Truncate(info.Size()))
 	}
 	return nil

@@ -221,7 +221,8 @@ func (f flow) reachableFrom(start ...location) []location {
 
 			// A path is only as certain as its least certain link.
 			next := location{edge.to, subject, min(current.certainty, edge.certainty)}
-			if crossings[linkIndex]++; crossings[linkIndex] > maxCrossings {
+			crossings[linkIndex]++
+			if crossings[linkIndex] > maxCrossings {
 				// A cycle of transforms can produce ever longer subjects, so settle for the link's whole destination
 				// pattern.
 				next = location{edge.to, edge.dest.pattern, Possibly}

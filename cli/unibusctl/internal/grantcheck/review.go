@@ -163,10 +163,12 @@ func (in *Inquiry) reviewUsers(r *Review, records Records) {
 		}
 	}
 
-	if slices.Sort(inactive); len(inactive) > 0 {
+	slices.Sort(inactive)
+	slices.Sort(gainLater)
+	if len(inactive) > 0 {
 		r.note("These suspended or expired users may get access if they become active again: %s.", strings.Join(inactive, ", "))
 	}
-	if slices.Sort(gainLater); len(gainLater) > 0 {
+	if len(gainLater) > 0 {
 		r.note("These users may get access when their temporary permissions expire: %s.", strings.Join(gainLater, ", "))
 	}
 }

@@ -156,8 +156,8 @@ func (s *Streams) ReadSettings(ctx context.Context, cfg sdk.DialConfig, callerGr
 	}
 
 	ignoreAsyncErrors := nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}) // the default handler writes to stderr
-	if reader.conn, s.Problem = sdk.ConnectAccount(cfg, callerGrant.Account,
-		nats.NoReconnect(), nats.CustomInboxPrefix(inbox), ignoreAsyncErrors); s.Problem != nil {
+	reader.conn, s.Problem = sdk.ConnectAccount(cfg, callerGrant.Account, nats.NoReconnect(), nats.CustomInboxPrefix(inbox), ignoreAsyncErrors)
+	if s.Problem != nil {
 		return
 	}
 	defer reader.conn.Close()
@@ -230,14 +230,14 @@ func (r settingsReader) request(ctx context.Context, endpoint string, request ap
 	defer cancel()
 	body, _ := json.Marshal(request) // a number and a string can't fail to encode
 	msg, err := r.conn.RequestWithContext(ctx, apiPrefix+endpoint, body)
-	if err == nil {
-		err = json.Unmarshal(msg.Data, &response)
-	}
-	if err == nil && response.Error != nil {
-		err = response.Error
-	}
 	if err != nil {
 		return response, fmt.Errorf("%s failed: %w", apiPrefix+endpoint, err)
+	}
+	if err := json.Unmarshal(msg.Data, &response); err != nil {
+		return response, fmt.Errorf("%s failed: %w", apiPrefix+endpoint, err)
+	}
+	if response.Error != nil {
+		return response, fmt.Errorf("%s failed: %w", apiPrefix+endpoint, response.Error)
 	}
 	return response, nil
 }
@@ -276,7 +276,8 @@ func (r settingsReader) readStream(ctx context.Context, name string, subjects []
 		}
 
 		// Take the settings from the response, and note whether the subject has messages.
-		if s = info.Config; info.Total > 0 {
+		s = info.Config
+		if info.Total > 0 {
 			storedSubjects = append(storedSubjects, subject)
 		}
 	}
