@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/access"
+	"unibus.internal/cli/unibusctl/internal/access/accessapply"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
@@ -258,7 +258,7 @@ func TestFailedApplyStillPrintsSecrets(t *testing.T) {
 		t.Fatal(err)
 	}
 	code, out, errw := run("apply", file, "--yes", "--json", "--secrets-out=-")
-	var made access.ApplyResult
+	var made accessapply.ApplyResult
 	if err := json.Unmarshal([]byte(out), &made); err != nil || code != clierr.ExitFailed || !made.Applied || len(made.Steps) != 1 ||
 		len(made.Joins) != 1 || !strings.Contains(made.Joins[0].Join, "ubi_1") || !strings.Contains(errw, "1 change was made") {
 		t.Errorf("exit %d, %v: %q %q", code, err, out, errw)

@@ -10,7 +10,7 @@ var (
 	grantModel  = Test{Dir: "internal/control/change", Name: "TestGrantModel"}
 	accessCases = Test{Dir: "internal/control/change", Name: "TestAccessCases"}
 
-	grantSequences = Test{Dir: ctlDir + "/internal/access", Name: "TestGrantSequences", WantMessage: "gives unnamed"}
+	grantSequences = Test{Dir: ctlDir + "/internal/access/accessplan", Name: "TestGrantSequences", WantMessage: "gives unnamed"}
 )
 
 // grantControls has the controls for the two rules of grants.

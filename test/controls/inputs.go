@@ -4,42 +4,42 @@ package controls
 var inputs = []Control{
 	{
 		"missing-comma", "a missing comma in an access file lets a host command the fleet",
-		[]Edit{{"cli/unibusctl/internal/access/topics.go", `likelyMistake(word, len(words)); mistake != "" {`, "likelyMistake(word, len(words)); false {"}},
-		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestTyposAreRefused"}},
+		[]Edit{{"cli/unibusctl/internal/access/accessfile/topics.go", `likelyMistake(word, len(words)); mistake != "" {`, "likelyMistake(word, len(words)); false {"}},
+		[]Test{{Dir: "cli/unibusctl/internal/access/accessplan", Name: "TestTyposAreRefused"}},
 	},
 	{
 		"prune-unfinished-jobs", "a line that is missing from an access file deletes a queue with unfinished jobs",
-		[]Edit{{"cli/unibusctl/internal/access/queues.go", "if !p.opts.PruneQueues {", "if false {"}},
-		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestPlanQueues"}},
+		[]Edit{{"cli/unibusctl/internal/access/accessplan/queues.go", "if !p.opts.PruneQueues {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/internal/access/accessplan", Name: "TestPlanQueues"}},
 	},
 	{
 		"prune-invite-with-hosts", "an edit of an access file ends the only invite that can rebuild a fleet's hosts",
-		[]Edit{{"cli/unibusctl/internal/access/plan_reusable_invites.go", "if !p.opts.PruneInvites {", "if false {"}},
-		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestPlanReusableInvites"}},
+		[]Edit{{"cli/unibusctl/internal/access/accessplan/plan_reusable_invites.go", "if !p.opts.PruneInvites {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/internal/access/accessplan", Name: "TestPlanReusableInvites"}},
 	},
 	{
 		"apply-sign-in-handle", "apply gives a newcomer's rights to whoever has chosen her handle at sign-in",
-		[]Edit{{"cli/unibusctl/internal/access/plan_users.go", "isSelfChosenName := p.choseNameWithOpenInvite[username] || choseNameAtSignIn", "isSelfChosenName := p.choseNameWithOpenInvite[username]"}},
-		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestPlanOfSSOUsers"}},
+		[]Edit{{"cli/unibusctl/internal/access/accessplan/plan_users.go", "isSelfChosenName := p.choseNameWithOpenInvite[username] || choseNameAtSignIn", "isSelfChosenName := p.choseNameWithOpenInvite[username]"}},
+		[]Test{{Dir: "cli/unibusctl/internal/access/accessplan", Name: "TestPlanOfSSOUsers"}},
 	},
 	{
 		"prune-limit-accounts", "an access file that is cut off takes the only account from every program",
-		[]Edit{{"cli/unibusctl/internal/access/losses.go", "LosesGrantSoon && p.opts.Prune,", "LosesGrantSoon && false,"}},
-		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestLimitOfLossesCountsAccounts"}},
+		[]Edit{{"cli/unibusctl/internal/access/accessplan/losses.go", "LosesGrantSoon && p.opts.Prune,", "LosesGrantSoon && false,"}},
+		[]Test{{Dir: "cli/unibusctl/internal/access/accessplan", Name: "TestLimitOfLossesCountsAccounts"}},
 	},
 	{
 		"apply-in-part", "apply stops halfway through a file that a temporary admin may not apply in full",
-		[]Edit{{"cli/unibusctl/internal/access/plan.go", "\tp.checkForbiddenSteps()\n", ""}},
-		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestPlanChecksTheCaller"}},
+		[]Edit{{"cli/unibusctl/internal/access/accessplan/plan.go", "\tp.checkForbiddenSteps()\n", ""}},
+		[]Test{{Dir: "cli/unibusctl/internal/access/accessplan", Name: "TestPlanChecksTheCaller"}},
 	},
 	{
 		"apply-last-comparison", "apply exits with 0 although another run has undone its changes",
-		[]Edit{{"cli/unibusctl/internal/access/apply.go", "cannotCompare := plan.ResignsCaller ||", "cannotCompare := true ||"}},
+		[]Edit{{"cli/unibusctl/internal/access/accessapply/apply.go", "cannotCompare := plan.ResignsCaller ||", "cannotCompare := true ||"}},
 		[]Test{{Dir: "cli/unibusctl", Name: "TestApplyComparesOnceMore"}},
 	},
 	{
 		"fleet-token-in-log", "apply prints the token of a reusable invite into the log of a CI job",
-		[]Edit{{"cli/unibusctl/internal/access/secrets.go", "if a.ShowTokens {", "if true {"}},
+		[]Edit{{"cli/unibusctl/internal/access/accessapply/secrets.go", "if a.ShowTokens {", "if true {"}},
 		[]Test{{Dir: "cli/unibusctl", Name: "TestApplyPrintsFleetTokenOnlyOnRequest"}},
 	},
 	{

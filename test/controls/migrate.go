@@ -29,23 +29,23 @@ var migratePlanControls = []Control{
 	},
 	{
 		"generated-key-namesake", "an entry with generate_key takes over a user who has the same handle",
-		[]Edit{{"cli/unibusctl/internal/access/plan_users.go", "want.GenerateKey && !IsGeneratedKey(current.SignPub)", "false"}},
-		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestGenerateKey"}},
+		[]Edit{{"cli/unibusctl/internal/access/accessplan/plan_users.go", "want.GenerateKey && !accessfile.IsGeneratedKey(current.SignPub)", "false"}},
+		[]Test{{Dir: "cli/unibusctl/internal/access/accessplan", Name: "TestGenerateKey"}},
 	},
 	{
 		"moved-account-namesake", "a second installation moves into the account of the first",
-		[]Edit{{ctlDir + "/internal/access/installations.go", "case len(usersToAdd) > 0:", "case false:"}},
-		[]Test{{Dir: ctlDir + "/internal/access", Name: "TestInstallationsStayApart", WantMessage: "same account"}},
+		[]Edit{{ctlDir + "/internal/access/accessplan/installations.go", "case len(usersToAdd) > 0:", "case false:"}},
+		[]Test{{Dir: ctlDir + "/internal/access/accessplan", Name: "TestInstallationsStayApart", WantMessage: "same account"}},
 	},
 	{
 		"moved-machine-namesake", "the tokens of one installation get the rights of a namesake in another",
-		[]Edit{{ctlDir + "/internal/access/installations.go", "if len(clashing) == 0 {", "if true {"}},
-		[]Test{{Dir: ctlDir + "/internal/access", Name: "TestInstallationsStayApart", WantMessage: "same machine"}},
+		[]Edit{{ctlDir + "/internal/access/accessplan/installations.go", "if len(clashing) == 0 {", "if true {"}},
+		[]Test{{Dir: ctlDir + "/internal/access/accessplan", Name: "TestInstallationsStayApart", WantMessage: "same machine"}},
 	},
 	{
 		"moved-user-departed", "a user who is revoked between two plans keeps access",
-		[]Edit{{ctlDir + "/internal/access/installations.go", "!isInFile && !p.lacksAccess[username]", "!isInFile && false"}},
-		[]Test{{Dir: ctlDir + "/internal/access", Name: "TestInstallationsStayApart", WantMessage: "suspend device"}},
+		[]Edit{{ctlDir + "/internal/access/accessplan/installations.go", "!isInFile && !p.lacksAccess[username]", "!isInFile && false"}},
+		[]Test{{Dir: ctlDir + "/internal/access/accessplan", Name: "TestInstallationsStayApart", WantMessage: "suspend device"}},
 	},
 	{
 		"moved-revoked-key", "a revoked creds file works again after the move",

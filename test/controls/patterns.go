@@ -44,7 +44,7 @@ var patternControls = []Control{
 	},
 	{
 		"file-test-sees-leaks", "the test that a user cannot subscribe passes, although a wider subscription gets the messages",
-		[]Edit{{ctlDir + "/internal/access/file_tests.go", " || isExposed {", " || (isExposed && false) {"}},
-		[]Test{{Dir: ctlDir + "/internal/access", Name: "TestFileTestsOfAccounts"}},
+		[]Edit{{ctlDir + "/internal/access/accessplan/file_tests.go", " || isExposed {", " || (isExposed && false) {"}},
+		[]Test{{Dir: ctlDir + "/internal/access/accessplan", Name: "TestFileTestsOfAccounts"}},
 	},
 }

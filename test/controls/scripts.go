@@ -4,7 +4,7 @@ package controls
 var scriptControls = []Control{
 	{
 		"apply-secret-in-log", "apply prints a new invite into a CI log",
-		[]Edit{{"cli/unibusctl/internal/access/secrets.go", "if i < 0 || isWatchedByPerson ||", "if true || i < 0 || isWatchedByPerson ||"}},
+		[]Edit{{"cli/unibusctl/internal/access/accessapply/secrets.go", "if i < 0 || isWatchedByPerson ||", "if true || i < 0 || isWatchedByPerson ||"}},
 		[]Test{{Dir: "cli/unibusctl", Name: "TestApplyPrintsNoSecretIntoALog"}},
 	},
 	{

@@ -39,13 +39,13 @@ var settings = []Control{
 	},
 	{
 		"empty-file", "a failed export passes apply --check",
-		[]Edit{{"cli/unibusctl/internal/access/file.go", "case f.SSO == nil && len(", "case false && len("}},
-		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestEmptyFilesAndValuesAreRefused"}},
+		[]Edit{{"cli/unibusctl/internal/access/accessfile/file.go", "case f.SSO == nil && len(", "case false && len("}},
+		[]Test{{Dir: "cli/unibusctl/internal/access/accessplan", Name: "TestEmptyFilesAndValuesAreRefused"}},
 	},
 	{
 		"empty-value", "an unset variable in an access file gives access without an end",
-		[]Edit{{"cli/unibusctl/internal/access/file.go", `isBlank := value.Kind == yaml.ScalarNode &&`, `isBlank := false &&`}},
-		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestEmptyFilesAndValuesAreRefused"}},
+		[]Edit{{"cli/unibusctl/internal/access/accessfile/file.go", `isBlank := value.Kind == yaml.ScalarNode &&`, `isBlank := false &&`}},
+		[]Test{{Dir: "cli/unibusctl/internal/access/accessplan", Name: "TestEmptyFilesAndValuesAreRefused"}},
 	},
 	{
 		"empty-flag", "an unset variable in a script selects every token",
@@ -54,12 +54,12 @@ var settings = []Control{
 	},
 	{
 		"export-grant-to", "apply --check does not notice that a room lets the members of another one in",
-		[]Edit{{"cli/unibusctl/internal/access/plan.go", "p.planGrantTo()", ""}},
-		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestExportNoticesNewGrantTo"}},
+		[]Edit{{"cli/unibusctl/internal/access/accessplan/plan.go", "p.planGrantTo()", ""}},
+		[]Test{{Dir: "cli/unibusctl/internal/access/accessplan", Name: "TestExportNoticesNewGrantTo"}},
 	},
 	{
 		"plan-group-role", "a plan calls a former admin a member, although a group makes them an auditor",
 		[]Edit{{"internal/control/access/user_access.go", "s.UserInfo(UserRevision{u, revision})", "UserInfoOf(UserRevision{u, revision}, s.Now)"}},
-		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestPlanOfAFormerAdminInAGroupOfAuditors"}},
+		[]Test{{Dir: "cli/unibusctl/internal/access/accessplan", Name: "TestPlanOfAFormerAdminInAGroupOfAuditors"}},
 	},
 }

@@ -365,11 +365,11 @@ var core = []Control{
 	{
 		"access-loss", "a mistake in an access file suspends half the team, or the last admin",
 		[]Edit{
-			before("cli/unibusctl/internal/access/plan.go", "if p.countAdmins() == 0 && p.adminsBefore > 0 {", "return"),
-			before("cli/unibusctl/internal/access/losses.go", "userCount := p.peopleBefore", "return"),
+			before("cli/unibusctl/internal/access/accessplan/plan.go", "if p.countAdmins() == 0 && p.adminsBefore > 0 {", "return"),
+			before("cli/unibusctl/internal/access/accessplan/losses.go", "userCount := p.peopleBefore", "return"),
 		},
 		[]Test{
-			{Dir: "cli/unibusctl/internal/access", Name: "TestPlan"},
+			{Dir: "cli/unibusctl/internal/access/accessplan", Name: "TestPlan"},
 			{Dir: "test/cli", Name: "TestEverydayCommands/access_as_a_file", WantMessage: "would lose all their access"},
 		},
 	},

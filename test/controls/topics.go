@@ -49,8 +49,8 @@ var topics = []Control{
 	},
 	{
 		"apply-host-key", "apply gives the rooms of a host to whoever reclaims its handle",
-		[]Edit{{"cli/unibusctl/internal/access/plan_users.go", `needsKey := existing.Invite != "" ||`, "needsKey := false ||"}},
-		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestPlanOfReturningMembers"}},
+		[]Edit{{"cli/unibusctl/internal/access/accessplan/plan_users.go", `needsKey := existing.Invite != "" ||`, "needsKey := false ||"}},
+		[]Test{{Dir: "cli/unibusctl/internal/access/accessplan", Name: "TestPlanOfReturningMembers"}},
 	},
 	{
 		"topics-older-client", "an older unibusctl exports a limited membership as a whole one",

@@ -12,7 +12,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/access"
+	"unibus.internal/cli/unibusctl/internal/access/accessapply"
+	"unibus.internal/cli/unibusctl/internal/access/accessfile"
+	"unibus.internal/cli/unibusctl/internal/access/accessplan"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
@@ -24,7 +26,7 @@ import (
 func ApplyCommand(a *cmdutil.App) *cli.Command {
 	var files []string
 	var secretsOut, secretsDecision string
-	var o access.ApplyOptions
+	var o accessapply.ApplyOptions
 	var prune pruneFlag
 	return &cli.Command{
 		Name: "apply", ArgsUsage: "FILE...", Usage: "update users, rooms and permissions from an access file",
@@ -82,7 +84,7 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 					files[i], files[i])
 			}
 
-			// Tell package access how to print secrets, notes and commands.
+			// Tell package accessapply how to print secrets, notes and commands.
 			o.ShowTokens = secretsOut == "-"
 			o.HostRetry = fleetRetry // how long the join command that is printed for hosts keeps retrying
 
@@ -127,7 +129,7 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 				o.SecretsName = secretsOut
 			}
 
-			// Connect to the cluster, and give package access the parts of the API that it needs.
+			// Connect to the cluster, and give package accessapply the parts of the API that it needs.
 			b, err := openBatchingBackend(c.Context, a)
 			if err != nil {
 				return err
@@ -144,7 +146,7 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 			o.AfterWrite = func(ctx context.Context) string { return cmdutil.ReplicaStatusLine(ctx, b) }
 
 			a.PrintHeading()
-			err = access.Apply(c.Context, &a.Console, b, accessFile, o)
+			err = accessapply.Apply(c.Context, &a.Console, b, accessFile, o)
 			return secrets.settle(c.Context, a, b, accessFile, o, err)
 		},
 	}
@@ -201,8 +203,8 @@ func openSecretsFile(name string) (*os.File, error) {
 
 // queuesOf returns the interface through which b reads and changes work queues. It returns nil for --direct, because
 // the operator's key has no access to the consumers of rooms.
-func queuesOf(b cmdutil.Backend) access.Queues {
-	queues, _ := b.(access.Queues)
+func queuesOf(b cmdutil.Backend) accessplan.Queues {
+	queues, _ := b.(accessplan.Queues)
 	return queues
 }
 
@@ -239,7 +241,7 @@ func AccessCommand(a *cmdutil.App) *cli.Command {
 				"uses the YAML language server, save the schema and start your access file with this line:\n\n" +
 				"# yaml-language-server: $schema=access.schema.json\n\n" +
 				"   unibusctl access schema > access.schema.json",
-			Action: func(*cli.Context) error { return a.Out.WriteDocument(access.Schema()) },
+			Action: func(*cli.Context) error { return a.Out.WriteDocument(accessfile.Schema()) },
 		}},
 	}
 }
@@ -253,22 +255,22 @@ func runAccessExport(ctx context.Context, a *cmdutil.App) error {
 	}
 	defer b.Close()
 
-	ctx, cancel := a.WithTimeout(ctx, access.StateTimeout)
+	ctx, cancel := a.WithTimeout(ctx, accessapply.StateTimeout)
 	defer cancel()
-	state, err := access.ReadState(ctx, b, a.Now(), a.Settings.Direct, nil /* all rooms */)
+	state, err := accessapply.ReadState(ctx, b, a.Now(), a.Settings.Direct, nil /* all rooms */)
 	if err != nil {
 		return err
 	}
-	if err := state.ReadSSO(ctx, ssoAdminOf(b)); err != nil {
+	if err := accessapply.ReadSSO(ctx, &state, ssoAdminOf(b)); err != nil {
 		return err
 	}
-	if err := state.ReadGrants(ctx, b); err != nil {
+	if err := accessapply.ReadGrants(ctx, &state, b); err != nil {
 		return err
 	}
-	if err := state.ReadWorkloads(ctx, b); err != nil {
+	if err := accessapply.ReadWorkloads(ctx, &state, b); err != nil {
 		return err
 	}
-	if err := state.ReadQueues(ctx, queuesOf(b)); err != nil {
+	if err := accessapply.ReadQueues(ctx, &state, queuesOf(b)); err != nil {
 		return err
 	}
 
@@ -282,7 +284,7 @@ func runAccessExport(ctx context.Context, a *cmdutil.App) error {
 
 // warnOfOmittedQueues tells the user about the work queues that an export leaves out: those that couldn't be read, and
 // those with custom settings.
-func warnOfOmittedQueues(a *cmdutil.App, s access.State) {
+func warnOfOmittedQueues(a *cmdutil.App, s accessplan.State) {
 	if note, failure := s.DescribeUnreadQueues(); note != "" && failure == nil { // a failure isn't printed here, because the caller returns it as its error
 		a.Infof("WARNING: the export is incomplete: the file lacks queues that may exist in the cluster, because %s", note)
 	}
@@ -297,8 +299,8 @@ func warnOfOmittedQueues(a *cmdutil.App, s access.State) {
 }
 
 // printExport prints s as an access file, in YAML or JSON, after warning about what the file can't express.
-func printExport(a *cmdutil.App, s access.State) error {
-	f := access.Export(s)
+func printExport(a *cmdutil.App, s accessplan.State) error {
+	f := accessplan.Export(s)
 	for _, warning := range s.UnstatedGrants(f) {
 		a.WarnAlways("%s", warning)
 	}

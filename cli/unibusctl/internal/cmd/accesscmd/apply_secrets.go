@@ -4,7 +4,8 @@ import (
 	"context"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/access"
+	"unibus.internal/cli/unibusctl/internal/access/accessapply"
+	"unibus.internal/cli/unibusctl/internal/access/accessfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/offboard"
@@ -24,7 +25,7 @@ func (s *appliedSecrets) note(c bus.Change) {
 }
 
 // settle finishes a run of "apply" that ended with applyErr, and returns the command's error.
-func (s *appliedSecrets) settle(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, f access.File, o access.ApplyOptions, applyErr error) error {
+func (s *appliedSecrets) settle(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, f accessfile.File, o accessapply.ApplyOptions, applyErr error) error {
 	// While a node is down, the removals are in effect but not confirmed, and the secrets can be ended all the same.
 	isApplied := applyErr == nil || (clierr.ExitCode(applyErr) == clierr.ExitUnavailable && s.decision != "")
 	if !isApplied || !a.Yes || o.Check || ctx.Err() != nil || !mayRemoveUsers(f, o.Prune) {
@@ -50,7 +51,7 @@ func (s *appliedSecrets) settle(ctx context.Context, a *cmdutil.App, b cmdutil.B
 	return cmdutil.FirstByExitCode(applyErr, err)
 }
 
-func mayRemoveUsers(f access.File, prune bool) bool {
+func mayRemoveUsers(f accessfile.File, prune bool) bool {
 	for _, entry := range f.Users {
 		if entry.Status == bus.Revoked {
 			return true

@@ -10,7 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/access"
+	"unibus.internal/cli/unibusctl/internal/access/accessfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
@@ -209,7 +209,7 @@ func (r roomMove) uncopiedSettings() (out []string) {
 			}
 		case bus.SettingRetention:
 			if from.Durable && to.Durable {
-				changes, _ := access.RetentionChanges(from.Retention, to.Retention)
+				changes, _ := accessfile.RetentionChanges(from.Retention, to.Retention)
 				out = append(out, changes...)
 			}
 		case bus.SettingRestrictQueues:

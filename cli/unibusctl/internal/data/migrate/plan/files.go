@@ -9,7 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/userfile"
-	"unibus.internal/cli/unibusctl/internal/access"
+	"unibus.internal/cli/unibusctl/internal/access/accessfile"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
@@ -40,11 +40,11 @@ func (p *Plan) Files() ([]File, error) {
 		names = append(names, a.Name)
 	}
 
-	var machines []access.Machine
+	var machines []accessfile.Machine
 	for _, program := range p.Programs {
-		machines = append(machines, access.Machine{Handle: program.Handle, Account: program.Account, Rights: program.Rights, NKey: program.NKey, ExpiresAt: program.ExpiresAt})
+		machines = append(machines, accessfile.Machine{Handle: program.Handle, Account: program.Account, Rights: program.Rights, NKey: program.NKey, ExpiresAt: program.ExpiresAt})
 	}
-	accessFile := access.FileOfMachines(names, machines)
+	accessFile := accessfile.FileOfMachines(names, machines)
 	accessFile.Installations = p.installations
 	accessText, err := accessFile.Bytes()
 	if err != nil {

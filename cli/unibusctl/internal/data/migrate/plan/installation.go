@@ -12,7 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/userfile"
-	"unibus.internal/cli/unibusctl/internal/access"
+	"unibus.internal/cli/unibusctl/internal/access/accessfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 )
 
@@ -43,7 +43,7 @@ func (p *planner) planInstallation() error {
 		p.reportReplacedPlan(earlier)
 	}
 
-	installation := access.Installation{Sources: sources, LeftOut: p.leftOutKeys(knownKeys)}
+	installation := accessfile.Installation{Sources: sources, LeftOut: p.leftOutKeys(knownKeys)}
 	for _, a := range p.Accounts {
 		installation.Accounts = append(installation.Accounts, a.Name)
 	}
@@ -53,7 +53,7 @@ func (p *planner) planInstallation() error {
 		}
 	}
 	installation.Merge = slices.Compact(slices.Sorted(slices.Values(p.opts.Merges)))
-	p.installations = map[string]access.Installation{id: installation}
+	p.installations = map[string]accessfile.Installation{id: installation}
 	return nil
 }
 
@@ -80,7 +80,7 @@ func (p *planner) sources() (installationSources []string, err error) {
 }
 
 // readEarlierPlan returns the access file that an earlier plan wrote to dir, or an empty one if there is none.
-func readEarlierPlan(dir string) (f access.File, err error) {
+func readEarlierPlan(dir string) (f accessfile.File, err error) {
 	if dir == "" {
 		return f, nil
 	}
@@ -88,7 +88,7 @@ func readEarlierPlan(dir string) (f access.File, err error) {
 	path := filepath.Join(dir, AccessFile)
 	text, err := userfile.ReadText(path)
 	if err == nil {
-		f, err = access.Parse(bytes.NewReader(text))
+		f, err = accessfile.Parse(bytes.NewReader(text))
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return f, bus.E(bus.Invalid, "cannot read which users the earlier plan gave access to: %s: %w", path, err).
@@ -98,7 +98,7 @@ func readEarlierPlan(dir string) (f access.File, err error) {
 }
 
 // findInstallation returns the ID of the installation in f that has any of these sources.
-func findInstallation(f access.File, sources []string) (id string, ok bool) {
+func findInstallation(f accessfile.File, sources []string) (id string, ok bool) {
 	for _, id := range slices.Sorted(maps.Keys(f.Installations)) {
 		if slices.ContainsFunc(f.Installations[id].Sources, func(s string) bool { return slices.Contains(sources, s) }) {
 			return id, true
@@ -135,7 +135,7 @@ func (p *planner) leftOutKeys(keys []string) []string {
 
 // reportRemovedUsers adds a finding for the machine users that the earlier plan had for installation id, and that this
 // plan doesn't have. It returns the keys of all the earlier plan's machine users, removed or not.
-func (p *planner) reportRemovedUsers(earlier access.File, id string) (keys []string) {
+func (p *planner) reportRemovedUsers(earlier accessfile.File, id string) (keys []string) {
 	removed := map[string]bool{}
 	for _, account := range earlier.Installations[id].Accounts {
 		for username := range earlier.Accounts[account].Users {
@@ -161,7 +161,7 @@ func (p *planner) reportRemovedUsers(earlier access.File, id string) (keys []str
 
 // reportReplacedPlan is called when the output directory's earlier plan isn't for this installation. It adds a finding
 // to warn that the earlier plan's users keep their access.
-func (p *planner) reportReplacedPlan(earlier access.File) {
+func (p *planner) reportReplacedPlan(earlier accessfile.File) {
 	if len(earlier.Users) == 0 {
 		return
 	}

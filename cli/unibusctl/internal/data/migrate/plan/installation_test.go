@@ -12,13 +12,13 @@ import (
 
 	"github.com/nats-io/nkeys"
 
-	"unibus.internal/cli/unibusctl/internal/access"
+	"unibus.internal/cli/unibusctl/internal/access/accessfile"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
 	"unibus.internal/internal/control/record"
 )
 
 // planInto saves the old files in dir, and writes their plan into its folder move.
-func planInto(t *testing.T, dir string, files map[string]string) (*Plan, string, access.Installation) {
+func planInto(t *testing.T, dir string, files map[string]string) (*Plan, string, accessfile.Installation) {
 	t.Helper()
 	var paths []string
 	for name, text := range files {
@@ -44,7 +44,7 @@ func planInto(t *testing.T, dir string, files map[string]string) (*Plan, string,
 		return p, id, installation
 	}
 	t.Fatal("the plan has no installation")
-	return nil, "", access.Installation{}
+	return nil, "", accessfile.Installation{}
 }
 
 // Only a plan for the same configuration in the same directory has the same ID, and remembers the keys of deleted users.

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/access"
+	"unibus.internal/cli/unibusctl/internal/access/accessfile"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldcluster"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -35,7 +35,7 @@ type Plan struct {
 	// OldVersion is the version of the old server, if one was queried for its streams and connections.
 	OldVersion string `json:"old_version,omitempty" doc:"Your old server's version, if the command contacted it."`
 
-	installations map[string]access.Installation // the "installations" section of the access file
+	installations map[string]accessfile.Installation // the "installations" section of the access file
 }
 
 // Account is an application account.

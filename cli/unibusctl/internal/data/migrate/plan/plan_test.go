@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/access"
+	"unibus.internal/cli/unibusctl/internal/access/accessfile"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldcluster"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -47,7 +47,7 @@ func describe(t *testing.T, p *Plan) string {
 	for _, path := range paths {
 		text, _ := os.ReadFile(path)
 		out.Write(text)
-		if _, err := access.Parse(bytes.NewReader(text)); filepath.Base(path) == AccessFile && err != nil {
+		if _, err := accessfile.Parse(bytes.NewReader(text)); filepath.Base(path) == AccessFile && err != nil {
 			t.Errorf("%v:\n%s", err, text)
 		}
 	}

@@ -16,7 +16,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/userfile"
-	"unibus.internal/cli/unibusctl/internal/access"
+	"unibus.internal/cli/unibusctl/internal/access/accessfile"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 )
 
@@ -62,7 +62,7 @@ type issuer struct {
 
 // Issue returns the logins of the machine users in f, and creates the tokens that are missing. It never replaces a file
 // or revokes a token from an earlier run, because an application may be using it.
-func Issue(ctx context.Context, cluster Cluster, f access.File, o Options) ([]Login, error) {
+func Issue(ctx context.Context, cluster Cluster, f accessfile.File, o Options) ([]Login, error) {
 	i := &issuer{Options: o, cluster: cluster}
 	if err := i.readState(ctx); err != nil {
 		return nil, err
@@ -104,7 +104,7 @@ func (i *issuer) readState(ctx context.Context) (err error) {
 
 // findLogins returns a Login for each account of each active machine user in f. Those that need a new token have IsNew
 // set. It fails if f hasn't been applied to the cluster, or if an existing token file is unusable.
-func (i *issuer) findLogins(f access.File) ([]Login, error) {
+func (i *issuer) findLogins(f accessfile.File) ([]Login, error) {
 	logins := []Login{}
 	for _, account := range slices.Sorted(maps.Keys(f.Accounts)) {
 		for _, username := range slices.Sorted(maps.Keys(f.Accounts[account].Users)) {
@@ -118,7 +118,7 @@ func (i *issuer) findLogins(f access.File) ([]Login, error) {
 			// A user with a key of its own needs no token. A key that unibus generated, which an exported file lists
 			// too, doesn't count.
 			login := Login{Handle: username, Account: account}
-			if key, err := bus.ParseUserKey(entry.Key); err == nil && !access.IsGeneratedKey(key) {
+			if key, err := bus.ParseUserKey(entry.Key); err == nil && !accessfile.IsGeneratedKey(key) {
 				login.NKey = key.NKey()
 			}
 
@@ -142,7 +142,7 @@ func (i *issuer) findLogins(f access.File) ([]Login, error) {
 }
 
 // fileName returns the name of a token's file. It includes the account only if the machine user has several accounts.
-func fileName(f access.File, l Login) string {
+func fileName(f accessfile.File, l Login) string {
 	for name, account := range f.Accounts {
 		if _, isGranted := account.Users[l.Handle]; isGranted && name != l.Account {
 			return string(l.Handle) + "." + string(l.Account) + ".token"
@@ -154,14 +154,14 @@ func fileName(f access.File, l Login) string {
 // checkApplied returns an error unless the migration's access file has been applied for login: its machine user and
 // that user's grant must exist in the cluster. An unrelated user who happens to have the same username doesn't count,
 // and so can't get the token.
-func (i *issuer) checkApplied(file access.File, login Login) error {
+func (i *issuer) checkApplied(file accessfile.File, login Login) error {
 	exists := slices.ContainsFunc(i.users, func(u bus.UserInfo) bool {
 		isActiveMachine := u.Handle == login.Handle && u.Status != bus.Revoked && u.Machine
 
 		// A login that brings its own nkey gets no token, so its key isn't checked. Any other user must have a key that
 		// unibus generated. Such a key shows which migrated installation it was made for, and IsNamesake is true if
 		// that was another one.
-		return isActiveMachine && (login.NKey != "" || access.IsGeneratedKey(u.SignPub)) && !file.IsNamesake(u)
+		return isActiveMachine && (login.NKey != "" || accessfile.IsGeneratedKey(u.SignPub)) && !file.IsNamesake(u)
 	})
 
 	if !exists || !slices.ContainsFunc(i.grants, func(g bus.GrantInfo) bool { return g.Handle == login.Handle && g.Account == login.Account }) {

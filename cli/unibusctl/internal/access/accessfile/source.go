@@ -1,0 +1,125 @@
+package accessfile
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"unibus.internal/bus"
+)
+
+// This file says where in an access file a mistake is.
+
+// source is the document from which a File was read.
+type source struct {
+	name string
+	root *yaml.Node
+
+	mergedFiles []mergedFile // the files that Merge has added to root
+}
+
+// mergedFile is a file that Merge has added. In the merged document, its lines are numbered from offset+1 to end.
+type mergedFile struct {
+	name        string
+	offset, end int
+}
+
+// NothingChanged begins the message of an error that is found before any step has run.
+const NothingChanged = "nothing was changed: "
+
+// ErrFileProblem marks a plan that has failed because of what the file says. Its text begins the message.
+var ErrFileProblem = errors.New(NothingChanged)
+
+// linePattern matches the line number with which each mistake in an error of Parse begins.
+var linePattern = regexp.MustCompile(`(^|; )(?:yaml: )?line (\d+):`)
+
+// ParseNamed is like Parse, for the file at the path name. It also reads the key files that the access file refers to.
+// Its errors, and those of MakePlan about the result, point to NAME:LINE, as editors expect.
+func ParseNamed(name string, r io.Reader) (File, error) {
+	root := new(yaml.Node)
+	f, err := parse(r, root)
+	parseErr, isParseErr := errors.AsType[*bus.Error](err)
+
+	// If parsing succeeded, or failed with an error other than a bus.Error, there are no line numbers to rewrite.
+	if !isParseErr {
+		f.source = &source{name: name, root: root}
+		return f, cmp.Or(err, f.readKeyFiles(filepath.Dir(name)))
+	}
+
+	// Rewrite each "line N:" as "NAME:N:". A $ in the name must be escaped in the replacement. The message's standard
+	// prefix (NothingChanged) is removed first, and put back afterwards.
+	text := strings.TrimPrefix(parseErr.Error(), NothingChanged)
+	text = linePattern.ReplaceAllString(text, "${1}"+strings.ReplaceAll(name, "$", "$$")+":${2}:")
+	if !strings.HasPrefix(text, name+":") {
+		text = name + ": " + text
+	}
+
+	withName := bus.E(parseErr.Code, "%s%s", NothingChanged, text)
+	withName.Hint = parseErr.Hint
+	return f, withName
+}
+
+// locate returns the position "NAME:LINE: " of the file entry at path, a list of keys and indexes. If the file has no
+// such entry, it uses the closest parent. It returns "" for an empty path, and if s is nil.
+func (s *source) locate(path []any) string {
+	if s == nil || len(path) == 0 {
+		return ""
+	}
+
+	node := s.root.Content[0] // the top-level mapping of the YAML document
+	line := node.Line
+	for _, key := range path {
+		name, value := findChild(node, fmt.Sprint(key))
+		if name == nil {
+			break
+		}
+		line = name.Line
+		node = value
+	}
+	return s.atLine(line)
+}
+
+// AtLine returns the position "NAME:LINE: " for a line of the merged document, in terms of the file that the line came
+// from. It returns "" if s is nil.
+func (s *source) atLine(line int) string {
+	if s == nil {
+		return ""
+	}
+
+	// s.mergedFiles lists the files that were merged into the first one. Their lines are numbered from offset+1 to end.
+	for _, part := range s.mergedFiles {
+		if part.offset < line && line <= part.end {
+			return fmt.Sprintf("%s:%d: ", part.name, line-part.offset)
+		}
+	}
+	return fmt.Sprintf("%s:%d: ", s.name, line)
+}
+
+// findChild returns the key and value nodes of the entry with the given key in a mapping. In a list, key is an index,
+// and it returns the item as both. It returns nils if there is no such entry.
+func findChild(n *yaml.Node, key string) (name, value *yaml.Node) {
+	if n.Kind == yaml.MappingNode {
+		for pair := range slices.Chunk(n.Content, 2) {
+			if pair[0].Value == key {
+				return pair[0], pair[1]
+			}
+		}
+	} else if i, err := strconv.Atoi(key); err == nil && i >= 0 && i < len(n.Content) {
+		return n.Content[i], n.Content[i]
+	}
+	return nil, nil
+}
+
+// Locate returns the position of the entry at path, such as "access.yaml:12: ", as the start of a message.
+func (f File) Locate(path []any) string { return f.source.locate(path) }
+
+// AtLine returns the position of a line of the merged files, as the start of a message.
+func (f File) AtLine(line int) string { return f.source.atLine(line) }
