@@ -90,6 +90,7 @@ mounted_late() {
 	said "shop/KV_${buckets[0]}" 'it ran: /' 'their place: /'
 	lacks_server 2 || fail "the server has started unasked"
 	ends 0 alice cluster accept-disk n2 --yes
+	on 2 'ss -Hltn sport = :4222 | grep LISTEN' >/dev/null || fail "accept-disk has succeeded before the server listens"
 	buckets_are_whole
 	step "a late mount kills the server, which waits for the operator, and the buckets are whole"
 

@@ -26,6 +26,7 @@ func clusterAcceptDiskCommand(a *cmdutil.App) *cli.Command {
 			if err := o.resolve(a, target.AnyCluster); err != nil {
 				return err
 			}
+			o.GateTimeout = a.Timeout // limits the wait for the server
 			return resync.AcceptDisk(c.Context, &a.Console, node, o.forRepair())
 		},
 	}

@@ -3,10 +3,17 @@ package resync
 import (
 	"context"
 	"fmt"
+	"net"
+	"slices"
+	"strconv"
 
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/dialog"
+	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // acceptDiskResult is what AcceptDisk prints.
@@ -17,8 +24,8 @@ type acceptDiskResult struct {
 }
 
 // AcceptDisk handles a node that keeps its server stopped because it doesn't trust its data disk. It shows the node's
-// reasons, and after confirmation lets the server start with the files that are on the disk. It needs neither the API
-// nor NATS, because no node may be serving.
+// reasons, and after confirmation lets the server start with the files that are on the disk. It then waits for the server.
+// It needs neither the API nor NATS, because no node may be serving.
 func AcceptDisk(ctx context.Context, c dialog.Console, node string, o Options) error {
 	r, err := newNodeRepair(c, node, o)
 	if err != nil {
@@ -45,7 +52,7 @@ func AcceptDisk(ctx context.Context, c dialog.Console, node string, o Options) e
 			Question: change + "?",
 			Terms:    details, // the plan is rejected if these change before it runs
 			Changes:  []string{change},
-			Act:      func(ctx context.Context, lock remote.Lock) error { return lock.On(r.host).AcceptDisk(ctx) },
+			Act:      r.acceptDisk,
 		}, nil
 	})
 	if err != nil {
@@ -70,4 +77,51 @@ func (r *nodeRepair) checkMayStart(ctx context.Context) error {
 		return err
 	}
 	return remote.CheckEmptyStart(ctx, r.Console, r.all, r.host.Name)
+}
+
+// acceptDisk makes the node accept its disk, and waits until its server listens for clients, which needs no quorum. A node
+// that is stopped as a whole stays stopped.
+func (r *nodeRepair) acceptDisk(ctx context.Context, lock remote.Lock) error {
+	if err := lock.On(r.host).AcceptDisk(ctx); err != nil {
+		return err
+	}
+
+	ctx, cancel := r.WithWaitTimeout(ctx, gate.DefaultStallTimeout)
+	defer cancel()
+	isStarted, err := r.isNodeStarted(ctx)
+	if err != nil || !isStarted {
+		return err
+	}
+
+	for !r.isListening(ctx, r.host.Ports.NATS) {
+		if stream.Pause(ctx, pollInterval) != nil {
+			return &clierr.OutcomeError{Err: bus.E(bus.Unavailable, "node %s has accepted its disk, but its server has not started yet", r.host.Name).
+				WithHint("unibusctl cluster status")}
+		}
+	}
+	return nil
+}
+
+// isNodeStarted reports whether the node's services are meant to run.
+func (r *nodeRepair) isNodeStarted(ctx context.Context) (bool, error) {
+	if r.host.IsLocal() {
+		return r.isListening(ctx, r.host.Ports.MembershipAdmin), nil
+	}
+	state, err := r.host.StoreState(ctx)
+	return state.IsStarted, err
+}
+
+// isListening reports whether a program is known to listen on a port of the node's host.
+func (r *nodeRepair) isListening(ctx context.Context, port int) bool {
+	if !r.host.IsLocal() {
+		machine, err := r.host.Inspect(ctx, r.Now)
+		return err == nil && slices.Contains(machine.Listening, port)
+	}
+
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
+	if err != nil {
+		return false
+	}
+	_ = conn.Close() // nothing was written
+	return true
 }
