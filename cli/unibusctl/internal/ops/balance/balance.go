@@ -75,7 +75,8 @@ func Run(ctx context.Context, c dialog.Console, reach nodes.Reach, busSeed strin
 		}
 		planLeaders(streams, nodeNames) // sets each stream's target, the node that should lead it
 		moves := slices.DeleteFunc(slices.Clone(streams), func(s *ledStream) bool { return s.target == s.leader })
-		if result.Moves = len(moves); len(moves) == 0 {
+		result.Moves = len(moves)
+		if len(moves) == 0 {
 			return plan, nil
 		}
 
@@ -85,7 +86,8 @@ func Run(ctx context.Context, c dialog.Console, reach nodes.Reach, busSeed strin
 			failed := m.moveAll(ctx, c, moves)
 
 			// Count only the moves that succeeded.
-			if result.Moves -= failed; failed > 0 {
+			result.Moves -= failed
+			if failed > 0 {
 				moveErr = cmp.Or(context.Cause(ctx), error(bus.E(bus.Unavailable, "%s did not move", wording.Pluralize(failed, "leader")).
 					WithHint("unibusctl cluster status")))
 			}
@@ -182,10 +184,7 @@ func (m *leaderMover) moveAll(ctx context.Context, c dialog.Console, moves []*le
 	defer m.close()
 
 	for _, s := range moves {
-		err := ctx.Err()
-		if err == nil {
-			err = m.move(ctx, s)
-		}
+		err := m.move(ctx, s)
 		if err == nil {
 			continue
 		}
@@ -227,6 +226,9 @@ func (m *leaderMover) connect(ctx context.Context, account string) (*nats.Conn, 
 
 // move asks the stream's leader to step down in favor of s.target, and waits until that node leads the stream.
 func (m *leaderMover) move(ctx context.Context, s *ledStream) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
 	ctx, cancel := context.WithTimeout(ctx, moveTimeout)
 	defer cancel()
 

@@ -19,13 +19,13 @@ func PlanCertificates(
 	ctx context.Context, c dialog.Console, o Options, dir pki.Dir, makePlan func(context.Context) (operation.Plan, error),
 ) (operation.Plan, error) {
 	d, err := newDeployment(c, o)
-	if err == nil {
-		err = d.prepareCertificates(ctx, dir)
-	}
-	if err == nil {
-		err = d.checkLocalClock(ctx)
-	}
 	if err != nil {
+		return operation.Plan{}, err
+	}
+	if err := d.prepareCertificates(ctx, dir); err != nil {
+		return operation.Plan{}, err
+	}
+	if err := d.checkLocalClock(ctx); err != nil {
 		return operation.Plan{}, err
 	}
 

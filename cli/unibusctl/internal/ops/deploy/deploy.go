@@ -212,15 +212,18 @@ func (d *deployment) planStage(ctx context.Context, sources Sources, willInstall
 		return d.MarkCurrent(ctx, lock)
 	}
 
-	// The last check is whether the nodes could run with the files. If not, the plan comes with an error.
-	err := d.checkNodesCanRun(ctx, sources)
-	if err == nil {
-		err = d.checkServerConfs(ctx)
+	return operation.Plan{Changes: d.auditedTexts(changes...), Act: install}, d.checkStagedFiles(ctx, sources)
+}
+
+// checkStagedFiles returns an error if the nodes couldn't run with the files that a stage installs.
+func (d *deployment) checkStagedFiles(ctx context.Context, sources Sources) error {
+	if err := d.checkNodesCanRun(ctx, sources); err != nil {
+		return err
 	}
-	if err == nil {
-		err = d.checkNewAccounts(ctx, d.inventory.AccountNames(), d.storedStreams())
+	if err := d.checkServerConfs(ctx); err != nil {
+		return err
 	}
-	return operation.Plan{Changes: d.auditedTexts(changes...), Act: install}, err
+	return d.checkNewAccounts(ctx, d.inventory.AccountNames(), d.storedStreams())
 }
 
 // checkServerConfs checks each deployed node's new files together with its local.conf. `deploy stage` doesn't connect

@@ -177,12 +177,7 @@ func (d *deployment) prepare(ctx context.Context, sources Sources) (err error) {
 		return err
 	}
 
-	// Issue certificates if the set of nodes changes, and then generate each node's files and compare them with the
-	// installed ones.
-	if err = d.prepareNodeChanges(pki.Dir(sources.PKI)); err == nil {
-		err = d.buildAndCompareFiles(ctx, sources)
-	}
-	if err != nil {
+	if err := d.generateFiles(ctx, sources); err != nil {
 		// One cause of failure is a certificate that doesn't match the inventory's addresses, for which err advises
 		// issuing a new one. That is harmful if the real problem is an outdated inventory, so check for that, and
 		// report it instead.
@@ -196,6 +191,15 @@ func (d *deployment) prepare(ctx context.Context, sources Sources) (err error) {
 	}
 
 	return d.readOperatorFiles(sources, d.programs)
+}
+
+// generateFiles issues certificates if the set of nodes changes, and then generates each node's files and compares them
+// with the installed ones.
+func (d *deployment) generateFiles(ctx context.Context, sources Sources) error {
+	if err := d.prepareNodeChanges(pki.Dir(sources.PKI)); err != nil {
+		return err
+	}
+	return d.buildAndCompareFiles(ctx, sources)
 }
 
 // buildAndCompareFiles generates the files for each selected node, and inspects the nodes to find out which files differ.

@@ -42,11 +42,12 @@ func (i *installation) isDeployed() bool { return len(i.installedFiles[nodeconf.
 // isRecordDamaged.
 func readInstallation(ctx context.Context, h *remote.Host) (i installation, err error) {
 	output, err := h.Run(ctx, "applied_state") // a function of the shell script that runs on the node
-	if err == nil {
-		i.installedFiles, err = h.Read(ctx, slices.Concat(nodeconf.TemplateNames(), pki.LeafFiles())...)
-	}
 	if err != nil {
 		return installation{err: err}, nil // the caller decides whether it can do without the node
+	}
+	i.installedFiles, err = h.Read(ctx, slices.Concat(nodeconf.TemplateNames(), pki.LeafFiles())...)
+	if err != nil {
+		return installation{err: err}, nil
 	}
 
 	i.revision, _ = strconv.Atoi(output.Get("revision")) // 0 means unknown

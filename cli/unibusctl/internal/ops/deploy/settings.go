@@ -75,9 +75,10 @@ func onlySettingsFiles(files []remote.File) []remote.File {
 // after Install.
 func (s *Staging) TrySettings(ctx context.Context, node string) (_ Trial, err error) {
 	h := s.hostNamed(node)
-	if h.probe, err = h.Probe(ctx, h.filesWithEdit); err == nil {
-		err = s.testConfigOnNode(ctx, h)
+	if h.probe, err = h.Probe(ctx, h.filesWithEdit); err != nil {
+		return Trial{}, err
 	}
+	err = s.testConfigOnNode(ctx, h)
 	return h.trial, err
 }
 

@@ -171,11 +171,14 @@ func (c *Cluster) Run(ctx context.Context, show func(), question string, steps f
 
 	// operation.Run calls plan before the confirmation, and again after it.
 	plan := func(ctx context.Context) (operation.Plan, error) {
-		err := c.Inspect(ctx)
-		if err == nil && !slices.Equal(c.machineStates(), inspectedStates) {
-			err = bus.E(bus.Conflict, "the hosts have changed since they were checked, so nothing was installed").WithHint("repeat the command")
+		if err := c.Inspect(ctx); err != nil {
+			return operation.Plan{}, err
 		}
-		return operation.Plan{Show: show, Question: question, Act: act}, err
+		if !slices.Equal(c.machineStates(), inspectedStates) {
+			return operation.Plan{}, bus.E(bus.Conflict, "the hosts have changed since they were checked, so nothing was installed").
+				WithHint("repeat the command")
+		}
+		return operation.Plan{Show: show, Question: question, Act: act}, nil
 	}
 
 	return operation.Run(ctx, c.Console, operation.Operation{Hosts: c.hosts(), Plan: plan})

@@ -46,17 +46,7 @@ func FindSuccessor(
 
 	// Discover the addresses of a host that the inventory doesn't know yet.
 	if newHostIndex < 0 {
-		lookupInventory := *inv
-
-		// FindNode searches for a private address only if the inventory's routes use one. If the operator has given the
-		// address, prevent that search by pretending that they don't.
-		if requested.Private != "" {
-			lookupInventory.RouteNetwork = "public"
-		}
-		discovered, err := FindNode(ctx, c, access, &lookupInventory, successor.Name, requested.SSH)
-		if bus.CodeOf(err) == bus.NotFound {
-			err = bus.E(bus.NotFound, "%w", err).WithHint("specify the address with --private ADDRESS")
-		}
+		discovered, err := discoverAddresses(ctx, c, access, *inv, successor.Name, requested)
 		if err != nil {
 			return old, successor, err
 		}
@@ -68,23 +58,45 @@ func FindSuccessor(
 	successor.Public = cmp.Or(requested.Public, successor.Public)
 	successor.Private = cmp.Or(requested.Private, successor.Private)
 
-	// Connect with the given ssh login, rather than any that is saved for this node's name. Then check that the host
-	// has no node's data.
-	remote.UseLogin(ctx, successor, successor.SSH)
-	hosts, err := remote.Hosts(&inventory.Inventory{Nodes: []inventory.Node{successor}}, access.WithExplicitLogin())
-	if err != nil {
-		return old, successor, err
-	}
-	state, err := hosts[0].JoinState(ctx)
+	state, h, err := readJoinState(ctx, access, successor)
 	switch {
 	case err != nil, !state.HasStore: // failed, or the host is empty
+		return old, successor, err
 	case newHostIndex < 0: // the data isn't from this cluster's current nodes; it may be from an abandoned replacement
-		err = hosts[0].StoreInUseError()
+		return old, successor, h.StoreInUseError()
 	// The host is listed and has data, and the lost node isn't listed (old.SSH is empty). That is fine only if the host
 	// is in the middle of replacing that node.
 	case old.SSH == "" && state.Replaces != lostName:
-		err = bus.E(bus.NotFound, "the inventory %s has no node %s to replace, and host %s is already in use as node %s",
+		return old, successor, bus.E(bus.NotFound, "the inventory %s has no node %s to replace, and host %s is already in use as node %s",
 			inv.Path, lostName, successor.SSH, successor.Name).WithHint("unibusctl cluster status")
 	}
-	return old, successor, err
+	return old, successor, nil
+}
+
+// discoverAddresses returns the named node with the addresses that the requested host has.
+func discoverAddresses(
+	ctx context.Context, c dialog.Console, access remote.Access, inv inventory.Inventory, name string, requested inventory.Node,
+) (inventory.Node, error) {
+	// FindNode searches for a private address only if the inventory's routes use one. If the operator has given the
+	// address, prevent that search by pretending that they don't.
+	if requested.Private != "" {
+		inv.RouteNetwork = "public"
+	}
+	discovered, err := FindNode(ctx, c, access, &inv, name, requested.SSH)
+	if bus.CodeOf(err) == bus.NotFound {
+		return discovered, bus.E(bus.NotFound, "%w", err).WithHint("specify the address with --private ADDRESS")
+	}
+	return discovered, err
+}
+
+// readJoinState connects to a successor's host with its given ssh login, rather than any that is saved for its name, and
+// returns what the host has.
+func readJoinState(ctx context.Context, access remote.Access, successor inventory.Node) (remote.JoinState, *remote.Host, error) {
+	remote.UseLogin(ctx, successor, successor.SSH)
+	hosts, err := remote.Hosts(&inventory.Inventory{Nodes: []inventory.Node{successor}}, access.WithExplicitLogin())
+	if err != nil {
+		return remote.JoinState{}, nil, err
+	}
+	state, err := hosts[0].JoinState(ctx)
+	return state, hosts[0], err
 }

@@ -1,7 +1,6 @@
 package resync
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -82,24 +81,30 @@ func Refill(ctx context.Context, c dialog.Console, node, busSeed string, force b
 		}
 		return repair.planDeleteOldStores(ctx)
 	})
-
-	// If nothing was erased, still wait for the node, because an interrupted run may have left it copying.
-	if err == nil && !result.Done {
-		err = repair.WaitUntilHealthy(ctx, "")
-	}
 	if err != nil {
 		return false, err
 	}
-
-	result.ElapsedMS = repair.elapsedMS()
-	if !result.Done {
-		if health, err := repair.Reach.Health(ctx); err == nil &&
-			slices.ContainsFunc(health, func(n nodes.Health) bool { return n.Node == node && n.DamagedReplicas > 0 }) {
-			c.Infof("Node %s still reports damaged data. To see the affected streams and how to repair each one, run unibusctl cluster status", node)
-		}
-		return false, c.PrintResult(result, "%s has the same data as the others: nothing was changed%s", node, result.caveat())
+	if result.Done {
+		result.ElapsedMS = repair.elapsedMS()
+		return true, c.PrintResult(result, "refilled %s: it has the same data as the others, after %d ms%s", node, result.ElapsedMS, result.caveat())
 	}
-	return true, c.PrintResult(result, "refilled %s: it has the same data as the others, after %d ms%s", node, result.ElapsedMS, result.caveat())
+	return false, repair.reportUnchanged(ctx, result)
+}
+
+// reportUnchanged prints the result of a resync that has erased nothing. It first waits for the node, because an
+// interrupted run may have left it copying.
+func (r *nodeRepair) reportUnchanged(ctx context.Context, result refillResult) error {
+	if err := r.WaitUntilHealthy(ctx, "" /* exceptNode */); err != nil {
+		return err
+	}
+	result.ElapsedMS = r.elapsedMS()
+
+	node := r.host.Name
+	health, _ := r.Reach.Health(ctx) // needed only for a note, so ignore errors
+	if slices.ContainsFunc(health, func(n nodes.Health) bool { return n.Node == node && n.DamagedReplicas > 0 }) {
+		r.Infof("Node %s still reports damaged data. To see the affected streams and how to repair each one, run unibusctl cluster status", node)
+	}
+	return r.PrintResult(result, "%s has the same data as the others: nothing was changed%s", node, result.caveat())
 }
 
 // planWipe returns the plan that erases the node's store and resyncs it from the other nodes. The plan is rejected if
@@ -112,7 +117,10 @@ func (r *nodeRepair) planWipe(ctx context.Context, result *refillResult, busSeed
 	}
 
 	// Check the other nodes again, because the comparison may have taken hours.
-	if err := cmp.Or(r.requirePeersReady(ctx, node), r.RequirePeersComplete(ctx, node, r.DiscardsLastCopies)); err != nil {
+	if err := r.requirePeersReady(ctx, node); err != nil {
+		return operation.Plan{}, err
+	}
+	if err := r.RequirePeersComplete(ctx, node, r.DiscardsLastCopies); err != nil {
 		return operation.Plan{}, err
 	}
 
@@ -226,18 +234,20 @@ func (r *nodeRepair) compareNewStore(ctx context.Context, result *refillResult, 
 
 	// Compare the replicas again.
 	remaining, err := r.findDamage(ctx, node, busSeed)
-	if err == nil && remaining.differs() {
-		err = bus.E(bus.Internal, "the resync failed: node %s copied the data of the other nodes, "+
-			"but its replicas still differ from theirs",
-			node).WithHint("unibusctl cluster check --deep")
+	result.Unverified = remaining.Unverified
+	if err != nil {
+		return err
 	}
-	if err == nil && !acceptsUnread {
-		err = requireAllRead(node, remaining.Unverified)
+	if remaining.differs() {
+		return bus.E(bus.Internal, "the resync failed: node %s copied the data of the other nodes, but its replicas still differ from theirs", node).
+			WithHint("unibusctl cluster check --deep")
+	}
+	if err := requireAllRead(node, remaining.Unverified); err != nil && !acceptsUnread {
+		return err
 	}
 
-	result.Done = err == nil
-	result.Unverified = remaining.Unverified
-	return err
+	result.Done = true
+	return nil
 }
 
 // caveat returns a suffix for the "same data" message that lists the streams that weren't fully compared, or "" if all

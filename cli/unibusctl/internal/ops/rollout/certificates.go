@@ -445,7 +445,8 @@ func (d *certDeployer) deployAndReport(ctx context.Context, lock remote.Lock, r 
 		run.RoutesDropped, err = d.countDroppedRoutes(ctx, before)
 	}
 	run.Done = err == nil
-	if err := cmp.Or(err, d.print(run)); err != nil { // prints in either case
+	printErr := d.print(run)
+	if err := cmp.Or(err, printErr); err != nil {
 		return err
 	}
 	if !d.Invoked().JSON {

@@ -1,7 +1,6 @@
 package rollout
 
 import (
-	"cmp"
 	"context"
 	"slices"
 
@@ -27,11 +26,16 @@ func (s natsServices) dial(ctx context.Context, node string) (nc *nats.Conn, ser
 	}
 
 	servers, err := sys.Servers(ctx, nc, 0 /* number of servers unknown */)
-	if i := slices.IndexFunc(servers, func(s sys.Server) bool { return s.Name == node }); err == nil && i >= 0 {
-		return nc, servers[i].ID, nil
+	if err != nil {
+		nc.Close()
+		return nil, "", err
 	}
-	nc.Close()
-	return nil, "", cmp.Or(err, error(bus.E(bus.Unavailable, "the server does not answer")))
+	i := slices.IndexFunc(servers, func(s sys.Server) bool { return s.Name == node })
+	if i < 0 {
+		nc.Close()
+		return nil, "", bus.E(bus.Unavailable, "the server does not answer")
+	}
+	return nc, servers[i].ID, nil
 }
 
 func (s natsServices) varz(ctx context.Context, node string) (sys.Varz, error) {

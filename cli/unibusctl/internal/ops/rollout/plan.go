@@ -3,7 +3,6 @@ package rollout
 import (
 	"cmp"
 	"fmt"
-	"path"
 	"slices"
 	"strings"
 
@@ -155,19 +154,8 @@ func makePlan(facts clusterFacts) (Plan, error) {
 	plan := Plan{Changes: append([]applied.Change{}, facts.Changes...), Warnings: []string{}, Drift: []string{}}
 	plan.deferredShares = facts.deferredShares()
 
-	plan.Warnings = append(plan.Warnings, facts.accountWarnings()...)
-	plan.Warnings = append(plan.Warnings, facts.siteWarnings()...)
-	if plan.Server = facts.serverVersions(); plan.Server != nil {
-		plan.Warnings = append(plan.Warnings, plan.Server.warnings()...)
-	}
-
-	// Warn if the upgrade gives a node pacing, a firewall rule that slows down new connections during an overload.
-	if facts.inventory.AllowsPacing() && slices.ContainsFunc(facts.Nodes, NodeFacts.getsPacing) {
-		plan.Warnings = append(plan.Warnings, inventory.PacingNote)
-	}
-	if facts.isClusterDown {
-		plan.Warnings = append(plan.Warnings, "the cluster is down, so this plan was checked only against the nodes' disks, and is audited afterwards")
-	}
+	plan.Server = facts.serverVersions()
+	plan.Warnings = append(plan.Warnings, facts.clusterWarnings(plan.Server)...)
 	if facts.join != nil { // a new node joins the cluster in this run
 		plan.Warnings = append(plan.Warnings, facts.join.warnings()...)
 		plan.lostCopies = slices.Sorted(slices.Values(facts.join.lostCopies)) // the streams that only the replaced node had
@@ -197,6 +185,23 @@ func makePlan(facts clusterFacts) (Plan, error) {
 		facts.checkLocalConfEdits(plan), facts.checkWithNodesDown(plan), facts.checkLeafNodeSettings())
 }
 
+// clusterWarnings returns the warnings that concern no single node. versions is nil unless nats-server may change.
+func (f clusterFacts) clusterWarnings(versions *ServerVersions) []string {
+	warnings := slices.Concat(f.accountWarnings(), f.siteWarnings())
+	if versions != nil {
+		warnings = append(warnings, versions.warnings()...)
+	}
+
+	// Pacing is a firewall rule that slows down new connections during an overload.
+	if f.inventory.AllowsPacing() && slices.ContainsFunc(f.Nodes, NodeFacts.getsPacing) {
+		warnings = append(warnings, inventory.PacingNote)
+	}
+	if f.isClusterDown {
+		warnings = append(warnings, "the cluster is down, so this plan was checked only against the nodes' disks, and is audited afterwards")
+	}
+	return warnings
+}
+
 func (f clusterFacts) hasBrokenServer() bool {
 	return slices.ContainsFunc(f.Nodes, func(n NodeFacts) bool { return n.IsBroken })
 }
@@ -221,47 +226,9 @@ func (f clusterFacts) deferredShares() []bus.AppShare {
 // planNode decides what one node needs: a restart of some units, a reload of its server, or only new files. If its
 // server doesn't respond and isn't going to be restarted, the node is marked as Behind.
 func (f clusterFacts) planNode(n NodeFacts) Step {
-	step := Step{Node: n.Host.Name, Files: append([]string{}, n.Files...), Restart: []string{}, isDown: n.DownReason != ""}
-
-	// A restart mark says that something must restart. It is a unit's name, or ConfigMark for a server configuration
-	// that can't be reloaded. Restarts are those that this run's files need, and pendingRestarts those left by earlier
-	// runs.
-	restartMarks := slices.Concat(n.Restarts, n.pendingRestarts)
-
-	// Look for a reason to restart nats-server. Any reason in step.Why causes the restart below, and is shown to the
-	// operator. If several apply, a later one replaces an earlier one, except for --restart at the end.
-	hasOldConfig := configDigest(n.Running) != n.Trial.Digest // Trial.Digest identifies the new configuration
-	if hasOldConfig && slices.Contains(restartMarks, deploy.ConfigMark) {
-		step.Why = cmp.Or(n.Trial.WhyRestart, "a reload cannot load the new configuration")
-	}
-	if account := f.missedAccount(n.Host.Name); account != "" {
-		step.Why = fmt.Sprintf("account %s was in use before this node had it", account)
-	}
-	step.Why = cmp.Or(f.whyLeafRestart(n), step.Why) // the node starts or stops listening for leaf nodes
-	if f.isReaddressed(n) {
-		step.Why = "its address has changed in the inventory, and it doesn't answer at the new one yet"
-	}
-	if step.revivesServer = n.IsBroken; step.revivesServer {
-		step.Why = "its server is not working with the files that it has now"
-	}
-
-	// If the server runs an outdated nats.conf, the edited one is tried later, in a separate pass.
-	step.TriesSettings = n.OutdatedNATSConf != nil
-	if step.TriesSettings && f.restartsForSettings {
-		step.Why = cmp.Or(step.Why, "--restart was given")
-	}
-
-	// Choose the units to restart. A changed binary counts only if this run installs binaries.
-	needsRestart := func(u remote.Unit) bool {
-		isStale := u.StaleReason != "" && (u.StaleReason != "program" || f.InstallsPrograms) // "program" means that the binary has changed
-		return isStale || slices.Contains(restartMarks, u.Name) || (u.Name == ServerUnit && step.Why != "")
-	}
-	for _, u := range n.Units {
-		// If anything restarts, also start the stopped units, because the readiness check waits for the whole node.
-		isStopped := u.State != "active" && slices.ContainsFunc(n.Units, needsRestart)
-		if needsRestart(u) || isStopped {
-			step.Restart = append(step.Restart, u.Name)
-		}
+	step := Step{
+		Node: n.Host.Name, Files: append([]string{}, n.Files...), Restart: f.unitsToRestart(n), Why: f.whyServerRestarts(n),
+		TriesSettings: n.OutdatedNATSConf != nil, isDown: n.DownReason != "", revivesServer: n.IsBroken,
 	}
 
 	switch {
@@ -270,10 +237,59 @@ func (f clusterFacts) planNode(n NodeFacts) Step {
 		step.Behind = true
 		step.Why = n.DownReason
 	default:
-		step.Reload = hasOldConfig || n.hasStaleCerts || slices.ContainsFunc(n.Files, isServerCertificate)
+		step.Reload = n.hasOldConfig() || n.hasStaleCerts || slices.ContainsFunc(n.Files, isServerCertificate)
 	}
 	step.loadsLocalConf = n.IsLocalConfEdited && (step.Reload || step.restartsServer())
 	return step
+}
+
+func (n NodeFacts) hasOldConfig() bool { return configDigest(n.Running) != n.Trial.Digest }
+
+// hasRestartMark reports whether this run's files, or an earlier run, have marked something on the node for a restart.
+// mark is a unit's name, or deploy.ConfigMark for a server configuration that can't be reloaded.
+func (n NodeFacts) hasRestartMark(mark string) bool {
+	return slices.Contains(n.Restarts, mark) || slices.Contains(n.pendingRestarts, mark)
+}
+
+// whyServerRestarts returns the most important reason to restart a node's nats-server, for the operator, or "".
+func (f clusterFacts) whyServerRestarts(n NodeFacts) string {
+	leafReason := f.whyLeafRestart(n)
+	missedAccount := f.missedAccount(n.Host.Name)
+	switch {
+	case n.IsBroken:
+		return "its server is not working with the files that it has now"
+	case f.isReaddressed(n):
+		return "its address has changed in the inventory, and it doesn't answer at the new one yet"
+	case leafReason != "":
+		return leafReason
+	case missedAccount != "":
+		return fmt.Sprintf("account %s was in use before this node had it", missedAccount)
+	case n.hasOldConfig() && n.hasRestartMark(deploy.ConfigMark):
+		return cmp.Or(n.Trial.WhyRestart, "a reload cannot load the new configuration")
+	case n.OutdatedNATSConf != nil && f.restartsForSettings:
+		return "--restart was given"
+	}
+	return ""
+}
+
+// unitsToRestart returns the node's units that must restart. If there are any, it includes the stopped ones, because the
+// readiness check waits for the whole node.
+func (f clusterFacts) unitsToRestart(n NodeFacts) []string {
+	needsRestart := func(u remote.Unit) bool {
+		isStale := u.StaleReason != "" && (u.StaleReason != "program" || f.InstallsPrograms) // "program" means that the binary has changed
+		return isStale || n.hasRestartMark(u.Name) || (u.Name == ServerUnit && f.whyServerRestarts(n) != "")
+	}
+
+	units := []string{}
+	if !slices.ContainsFunc(n.Units, needsRestart) {
+		return units
+	}
+	for _, u := range n.Units {
+		if needsRestart(u) || u.State != "active" {
+			units = append(units, u.Name)
+		}
+	}
+	return units
 }
 
 func isCertificate(name string) bool { return slices.Contains(pki.CertificateFiles(), name) }
@@ -317,145 +333,6 @@ func (f clusterFacts) driftOf(n NodeFacts, step Step) (drift []string) {
 			n.Host.Name, strings.Join(units, ", ")))
 	}
 	return drift
-}
-
-// checkNode returns an error if step must not be applied to the node: the configuration is invalid, renames the
-// cluster, needs a newer release or removes an account that has streams, or a restart would switch binaries unasked.
-func (f clusterFacts) checkNode(n NodeFacts, step Step) error {
-	name := n.Host.Name
-	isRestarted := func(unit string) bool { return slices.Contains(step.Restart, unit) }
-	switch {
-	case n.Trial.Invalid != "":
-		return bus.E(bus.Invalid, "nats-server on node %s rejects the configuration: %s", name, n.Trial.Invalid).
-			WithHint("correct nats.conf, or local.conf on %s", name)
-	case n.Trial.RenamesCluster:
-		return bus.E(bus.Conflict, "the name of the cluster cannot change: the other nodes would reject routes from node %s", name).
-			WithHint("restore the previous value of UNIBUS_CLUSTER in %s", f.inventory.Path)
-	case n.HasOlderPrograms:
-		return bus.E(bus.Conflict, "node %s has an earlier release, which may not work with the configuration that this release generates", name).
-			WithHint("to upgrade: unibusctl cluster apply --programs")
-	case slices.ContainsFunc(f.unrequestedUpgrades(n), isRestarted):
-		return bus.E(bus.Conflict, "this change restarts node %s, which would then run different binaries: "+
-			"the binaries on its disk were replaced without using cluster apply", name).
-			WithHint("to install the binaries of this release: unibusctl cluster apply --programs")
-	}
-
-	return checkRemovable(name, f.inventory.AccountNames(), f.accounts)
-}
-
-// checkMembers returns an error if a member of the cluster is missing from the inventory, unless this run replaces that
-// node.
-func (f clusterFacts) checkMembers() error {
-	members := slices.Clone(f.members)
-
-	// f.members is nil if the servers couldn't list the members. Only in that case, fall back on the nodes that this
-	// run's changes remove (Ends) from the inventory.
-	for _, c := range f.Changes {
-		if f.members == nil && c.Item.Kind() == applied.Node && c.Effect == applied.Ends {
-			members = append(members, c.Item.Name())
-		}
-	}
-
-	// The servers may list a dead node by its peer ID instead of its name. isMember accepts both.
-	for _, name := range members {
-		hasRow := slices.ContainsFunc(f.inventory.Nodes, func(n inventory.Node) bool { return isMember(name, n.Name) })
-		isReplaced := f.join != nil && f.join.lostNode != "" && isMember(name, f.join.lostNode)
-		if !hasRow && !isReplaced {
-			return bus.E(bus.Conflict, "%s is a node of the cluster, but has no row in the inventory %s", name, f.inventory.Path).
-				WithHint("put the row back. If the node is lost, then: unibusctl cluster replace %s HOST", name)
-		}
-	}
-	return nil
-}
-
-// checkLocalConfEdits returns an error if a running server would load an edited local.conf while another node is down.
-// It doesn't matter whether the plan brings that node back, because reloads come first.
-//
-// A node that is out of service may load its file, which may be the correction, as long as the other servers respond.
-func (f clusterFacts) checkLocalConfEdits(p Plan) error {
-	for _, down := range f.Nodes {
-		var atRisk []string
-		for _, s := range p.Steps {
-			if s.loadsLocalConf && s.Node != down.Host.Name && (!s.isDown || !down.isAnswering()) {
-				atRisk = append(atRisk, s.Node)
-			}
-		}
-
-		if down.DownReason != "" && len(atRisk) > 0 {
-			names := strings.Join(atRisk, " and ")
-			return bus.E(bus.Unavailable, "cannot load the edited local.conf on %s, which could stop a second server while node %s is down: %s",
-				names, down.Host.Name, down.DownReason).
-				WithHint("undo the edit of %s on %s. If the same edit has stopped %s, correct the file there too",
-					path.Join(f.node(atRisk[0]).Host.EtcDir, nodeconf.LocalConf), bus.ShellLiteral(names), down.Host.Name)
-		}
-	}
-	return nil
-}
-
-// checkWithNodesDown returns an error if some node stays down during this run, and the plan needs all nodes. Restarting
-// another node would lose the quorum. A node that rejoins without a new key is cut off, and one without a new account
-// or share loses its clients' messages.
-//
-// A step's isDown means that its node isn't serving now. Behind is narrower: the plan can't update that node at all.
-func (f clusterFacts) checkWithNodesDown(p Plan) error {
-	// Find the nodes that stay down: those that the plan doesn't bring back or start.
-	var stayDown []string
-	for i, s := range p.Steps {
-		// The plan can bring back a node that it is able to update in three ways.
-		comesBack := !s.Behind &&
-			(s.revivesServer || // it replaces the file that broke the server
-				f.isClusterDown || // it starts the whole cluster
-				(i == 0 && s.restarts())) // it restarts this node before it touches any other
-		if s.isDown && !comesBack && !s.Joins {
-			stayDown = append(stayDown, s.Node)
-		}
-	}
-	if len(stayDown) == 0 {
-		return nil
-	}
-
-	reject := func(what string) error {
-		return bus.E(bus.Unavailable, "cannot apply your changes while node %s is down. This change needs all nodes: %s",
-			strings.Join(stayDown, " and "), what).
-			WithHint("postpone that change until %s is back. You can still change limits and remove shares. If it is lost: "+
-				"unibusctl cluster replace %s HOST",
-				stayDown[0], stayDown[0])
-	}
-
-	// A majority of the nodes must get the changes.
-	if 2*len(p.Behind()) >= len(p.Steps) {
-		return bus.E(bus.Unavailable, "too few nodes answer to apply changes: %s cannot be reached", strings.Join(p.Behind(), " and ")).
-			WithHint("unibusctl status. If the nodes are running, check that you can log in to them over ssh")
-	}
-
-	// No node that may be serving can be restarted.
-	if i := slices.IndexFunc(p.Steps, Step.needsGate); i >= 0 {
-		return reject(fmt.Sprintf("restart %s on %s", strings.Join(p.Steps[i].Restart, ", "), p.Steps[i].Node))
-	}
-
-	// No node can get an edited nats.conf, which may stop its server.
-	if len(p.Behind()) > 0 && slices.ContainsFunc(p.Steps, func(s Step) bool { return s.TriesSettings }) {
-		return reject("an edit of nats.conf, which could stop a second server")
-	}
-
-	// Some changes, such as new keys or accounts, must reach all nodes together.
-	if i := slices.IndexFunc(p.Changes, needsAllNodes); i >= 0 && !f.ReachesStopped {
-		return reject(p.Changes[i].Text)
-	}
-	return nil
-}
-
-// needsAllNodes reports whether a change may be applied only while every node is up.
-func needsAllNodes(c applied.Change) bool {
-	switch c.Item.Kind() {
-	case applied.Account:
-		return c.Effect == applied.Adds || c.Effect == applied.Ends // an account is added or removed
-	case applied.Share:
-		return c.Effect == applied.Adds
-	case applied.Node, applied.Key, applied.CA, applied.Program:
-		return true
-	}
-	return false
 }
 
 // accountWarnings warns about removed accounts that still have connections, and about limits that are lowered below an
