@@ -2,7 +2,6 @@ package transition
 
 import (
 	"slices"
-	"strconv"
 	"time"
 
 	"unibus.internal/bus"
@@ -106,21 +105,16 @@ func (s grantState) flagsFor(wanted record.AccountGrant) []string {
 	// Set the connection limit. If wanted has none, clear any limit that could be inherited from the user's last direct
 	// grant, or from the grants scheduled to follow that one.
 	isLimited := func(grant record.AccountGrant) bool { return grant.MaxConnections != 0 }
-	switch {
-	case isLimited(wanted):
-		add("max-connections", strconv.Itoa(int(wanted.MaxConnections)))
-	case s.lastDirect != nil && slices.ContainsFunc(Sequence(*s.lastDirect), isLimited):
-		add("max-connections", "unlimited")
+	mayInheritLimit := s.lastDirect != nil && slices.ContainsFunc(Sequence(*s.lastDirect), isLimited)
+	if isLimited(wanted) || mayInheritLimit {
+		add("max-connections", formatConnectionLimit(wanted.MaxConnections))
 	}
 
 	// Set the expiry. A permanent grant needs "--expires never" in two cases.
 	leavesGroup := s.isByGroup() && !wanted.IsByGroup()                // the access would otherwise stay tied to a single sign-on group
 	wasTemporary := s.effective != nil && s.effective.ExpiresAt != nil // the current expiry would otherwise be kept
-	switch {
-	case wanted.ExpiresAt != nil:
-		add("expires", wanted.ExpiresAt.UTC().Format(time.RFC3339))
-	case leavesGroup, wasTemporary:
-		add("expires", "never")
+	if wanted.ExpiresAt != nil || leavesGroup || wasTemporary {
+		add("expires", formatExpiryFlag(wanted.ExpiresAt))
 	}
 	return flags
 }

@@ -199,10 +199,8 @@ func (a alternative) flags() (flags []string) {
 	switch {
 	case a.lastsSuggestedDuration:
 		flags = append(flags, "--expires", suggestedDurationFlag)
-	case request.ExpiresAt != nil:
-		flags = append(flags, "--expires", request.ExpiresAt.UTC().Format(time.RFC3339))
-	case request.Expires:
-		flags = append(flags, "--expires", "never")
+	case request.ExpiresAt != nil || request.Expires:
+		flags = append(flags, "--expires", formatExpiryFlag(request.ExpiresAt))
 	}
 
 	if request.Default {
@@ -216,6 +214,14 @@ func formatConnectionLimit(limit bus.ConnectionLimit) string {
 		return "unlimited"
 	}
 	return strconv.Itoa(int(limit))
+}
+
+// formatExpiryFlag returns the value of --expires for a grant that ends at expiresAt, or never if that is nil.
+func formatExpiryFlag(expiresAt *time.Time) string {
+	if expiresAt == nil {
+		return "never"
+	}
+	return expiresAt.UTC().Format(time.RFC3339)
 }
 
 // permissionFlags returns the flags that specify request's permissions, which must be set.
