@@ -248,3 +248,15 @@ func (r AccountRights) Equal(other AccountRights) bool {
 	return r.Mode == other.Mode && hasSamePatterns && areSamePatterns(r.Presets, other.Presets) && r.Responses == other.Responses &&
 		r.Inbox == other.Inbox
 }
+
+// IgnoringQueueGroups returns p without the queue groups that its patterns may name, as in "orders.> workers". An allow
+// pattern just loses its group. A deny pattern with a group is dropped, because other groups can still subscribe. So
+// the result allows whatever p allows in at least one group.
+func (p SubjectPatterns) IgnoringQueueGroups() SubjectPatterns {
+	result := SubjectPatterns{Deny: slices.DeleteFunc(slices.Clone(p.Deny), wildcard.HasQueue)}
+	for _, pattern := range p.Allow {
+		subject, _ := wildcard.SplitQueue(pattern)
+		result.Allow = append(result.Allow, subject)
+	}
+	return result
+}

@@ -12,23 +12,11 @@
 // Always create a UserKey, Handle (a username) or RoomID from input with that type's Parse function. A plain conversion
 // skips validation.
 //
-// Some names are easy to confuse. [Account] is a user's identity at a single sign-on provider, whereas [AppAccount],
-// [AccountGrant] and [AccountRights] describe application accounts. [QueueSettings] and [QueueStatus] describe work
-// queues, whereas [OwnQueues] and [RecorderQueue] refer to NATS queue groups.
+// Some names are easy to confuse. [Account] is a user's identity at a single sign-on provider, whereas [AppAccount] and
+// [AccountRights] describe application accounts.
 //
-// The package is safe for concurrent use. It does no I/O, apart from a few functions that use local files, such as
-// LoadRootCAs and ReadSeed.
+// The package does no I/O, and is safe for concurrent use.
 //
-// # Security model
-//
-// The auth service checks that a client holds its private key before looking up the user. Only package callout signs
-// connection permissions.
-//
-// In a room, users can only publish on subjects that contain their own public key, so the subject proves who sent a
-// message (see subject.go).
-//
-// User, room and membership records are stored in a separate NATS account, CTRL, whose streams users can't reach.
-//
-// Services stop making access decisions when quorum is lost. Each service needs a lease, a short-lived proof that its
-// data is up to date, and can only renew it by writing to a quorum. See package lease.
+// Applications need only this package, client, and perhaps seal and sig. The packages below wire are shared with the
+// services, and may change in any release.
 package bus

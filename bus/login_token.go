@@ -60,7 +60,7 @@ type NewLoginToken struct {
 	Name      string        // optional: what the token is for
 	TTL       time.Duration // in whole seconds; 0 means DefaultLoginTokenTTL
 	Permanent bool          // the token never expires
-	Leaf      bool          // for a leaf node: see [User.MayBeLeaf]
+	Leaf      bool          // for a leaf node, which needs a machine user with full access
 }
 
 // Validate checks the name, lifetime and account of the requested token. An empty account requests a token for rooms.

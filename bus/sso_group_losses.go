@@ -3,7 +3,7 @@ package bus
 import "fmt"
 
 // GroupLoss is a grant of a single sign-on group that a member does not get, because the grant of another of their
-// groups takes precedence. The permissions of groups are not merged: see ssorule.AccountsOf.
+// groups takes precedence. The permissions of groups are not merged.
 type GroupLoss struct {
 	Lost        AccountAccess
 	Group       string

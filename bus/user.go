@@ -108,7 +108,7 @@ const (
 	Revoked   Status = "revoked"
 )
 
-// Budget is the name of [Quota] in the OpenAPI document, whose schemas are named after the Go types.
+// Budget is a user's quota: what they use of each limited resource, and what they may use.
 type Budget struct {
 	Rooms    QuotaUsage `json:"rooms" doc:"The usage and limit for the number of rooms that the user has created. An archived room counts until its messages are purged."`
 	Hooks    QuotaUsage `json:"hooks" doc:"The usage and limit for the number of webhooks that the user has created. Revoked ones don't count."`

@@ -8,7 +8,7 @@ export LC_ALL=C
 
 (($#)) || { echo "usage: notices.sh PROGRAM..." >&2; exit 2; }
 cache=$(go env GOMODCACHE)
-modules=$(go version -m "$@" | awk '($1 == "mod" || $1 == "dep") && $2 !~ /^unibus\.internal\// { print $2 "@" $3 }' | sort -u)
+modules=$(go version -m "$@" | awk '($1 == "mod" || $1 == "dep") && $2 !~ /^unibus\.internal(\/|$)/ { print $2 "@" $3 }' | sort -u)
 [[ -n $modules ]] || { echo "notices: no modules are recorded in $*" >&2; exit 1; }
 
 # section TITLE FILE

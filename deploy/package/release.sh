@@ -28,7 +28,7 @@ if [[ -e .git ]]; then
 	tagged=$(git rev-parse HEAD)
 fi
 # These directories are copied whole, with the files that git ignores.
-shipped=(deploy docs bus internal cli/unibusctl)
+shipped=(bus cli deploy docs internal services)
 stray=$(
 	find "${shipped[@]}" ! -type d \( -name '*.nk' -o -name '*.nk.trust' -o -name '*.key' -o -name '*.pem' -o -name '*.creds' \)
 	grep -rlE '^(-----BEGIN [A-Z ]*PRIVATE KEY|S[UAO][A-Z2-7]{56}$)' "${shipped[@]}" || true
@@ -50,7 +50,7 @@ rm -rf "$out"
 mkdir -p "$out"
 out=$(cd "$out" && pwd)
 
-build() { # MODULE OS ARCH FILE
+build() { # DIR OS ARCH FILE
 	(cd "$1" && GOOS=$2 GOARCH=$3 go build -ldflags "-w -X main.version=$version" -o "$4" .)
 }
 

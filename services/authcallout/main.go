@@ -26,7 +26,6 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nkeys"
 
-	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/health/pacing"
@@ -53,7 +52,7 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	context.AfterFunc(ctx, stop)  // a second signal kills the process immediately
 	signal.Ignore(syscall.SIGHUP) // there is nothing to reload, and a reload of all units must not kill this process
-	protocol.LimitMaxProcs(os.Getenv)
+	setting.LimitMaxProcs(os.Getenv)
 	os.Exit(run(ctx, os.Args[1:], os.Getenv, os.Environ(), os.Stderr))
 }
 

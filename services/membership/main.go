@@ -28,7 +28,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/internal/setting"
 	"unibus.internal/services/membership/internal/api/apicert"
@@ -53,7 +52,7 @@ func main() {
 		os.Exit(runStore(ctx, os.Args[2:], os.Stdout, os.Stderr))
 	}
 
-	protocol.LimitMaxProcs(os.Getenv)
+	setting.LimitMaxProcs(os.Getenv)
 	os.Exit(run(ctx, os.Args[1:], os.Getenv, os.Environ(), os.Stderr))
 }
 

@@ -50,12 +50,12 @@ try_modules() {
 	there 'cd web && go mod init hello && go get unibus.internal/bus@latest'
 	heard web
 	echo "the SDK from a web server: $(<"$work/said")"
-	! grep unibus.internal/internal "$work/empty/web/go.sum" || fail "the SDK needs the private module"
+	! grep '^unibus.internal ' "$work/empty/web/go.sum" || fail "the SDK needs the programs' module"
 
-	# The private module is published for unibusctl alone.
+	# The programs' module is published for unibusctl alone.
 	mkdir "$work/empty/foreign"
-	printf 'package main\nimport _ "unibus.internal/bus/wire/wildcard"\nfunc main() {}\n' >"$work/empty/foreign/main.go"
-	there "cd foreign && go mod init foreign && go mod edit -require unibus.internal/internal@$version && go mod tidy"
+	printf 'package main\nimport _ "unibus.internal/internal/wording"\nfunc main() {}\n' >"$work/empty/foreign/main.go"
+	there "cd foreign && go mod init foreign && go mod edit -require unibus.internal@$version && go mod tidy"
 	there 'cd foreign && ! go build . 2>refusal && grep "use of internal package" refusal'
 
 	# Nobody has this name, so git asks the repository on this machine.

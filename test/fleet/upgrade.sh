@@ -67,7 +67,7 @@ give() {
 
 # raises_level: true if this commit has a newer level than FLEET_FROM.
 raises_level() {
-	! grep -qsxF "$(grep 'NewestLevel = ' "$repo/bus/stream/level.go")" "$(older "$FLEET_FROM")/tree/bus/stream/level.go"
+	! grep -qsxF "$(grep 'NewestLevel = ' "$repo/internal/natsd/stream/level.go")" "$(older "$FLEET_FROM")"/tree/{bus,internal/natsd}/stream/level.go
 }
 
 # forward: the section "Upgrade", in single steps.

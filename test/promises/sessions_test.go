@@ -98,8 +98,13 @@ func (r release) mintSessions(t *testing.T, members []storedMember) (sessions []
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.CommandContext(t.Context(), "go", "run", cluster.RepositoryFile("test/promises/testdata/sessions/main.go"))
-	cmd.Dir = filepath.Join(r.tree(t), "bus")
+	login, module := "released.go", "bus"
+	if r == today {
+		login, module = "today.go", "test"
+	}
+	source := cluster.RepositoryFile("test/promises/testdata/sessions")
+	cmd := exec.CommandContext(t.Context(), "go", "run", filepath.Join(source, "main.go"), filepath.Join(source, login))
+	cmd.Dir = filepath.Join(r.tree(t), module)
 	cmd.Env = append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0")
 	cmd.Stdin = bytes.NewReader(input)
 	cmd.Stderr = t.Output()

@@ -113,7 +113,7 @@ func withoutLeaksOf(p bus.SubjectPatterns, denied []string) bus.SubjectPatterns 
 		}
 
 		// Normally, just deny the leaked subjects. That works unless one of them is too long to be stored as a pattern
-		// in a grant (isGrantPattern).
+		// in a grant (bus.IsGrantPattern).
 		if !slices.ContainsFunc(leakedSubjects, func(s string) bool { return !bus.IsGrantPattern(s) }) {
 			p.Deny = slices.Concat(p.Deny, leakedSubjects)
 			continue
@@ -162,4 +162,17 @@ func collapseToPresets(r bus.AccountRights, candidates []bus.Preset, inbox strin
 		return r
 	}
 	return collapsed
+}
+
+// intersectResponses returns the responses that both r and other allow.
+func intersectResponses(r bus.Responses, other bus.Responses) bus.Responses {
+	return bus.Responses{Max: lowerLimit(r.Max, other.Max), TTLMillis: lowerLimit(r.TTLMillis, other.TTLMillis)}
+}
+
+// lowerLimit returns the stricter of two limits, either of which may be UnlimitedResponses.
+func lowerLimit[T int | int64](a, b T) T {
+	if a == bus.UnlimitedResponses || b == bus.UnlimitedResponses {
+		return max(a, b)
+	}
+	return min(a, b)
 }

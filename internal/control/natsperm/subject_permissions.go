@@ -281,7 +281,7 @@ func filtersForLongerSubjects(pattern string, rules []string, isWanted func(filt
 	return filters
 }
 
-// jointlyCover reports whether patterns match every subject that filter matches. Unlike with anyPatternCovers, subjects
+// jointlyCover reports whether patterns match every subject that filter matches. Unlike with wildcard.AnyCovers, subjects
 // of different lengths may be covered by different patterns: a.* and a.*.> together cover a.>.
 func jointlyCover(patterns []string, filter string) bool {
 	for !wildcard.AnyCovers(patterns, filter) {

@@ -16,6 +16,5 @@ const (
 	MaxForwards, ForwardsPerUser = 200, 20
 )
 
-const (
-	MaxIssuers = 100
-)
+// MaxIssuers is how many issuers of workload tokens a cluster can trust.
+const MaxIssuers = 100

@@ -136,3 +136,17 @@ func (u User) ExpiredAt(now time.Time) bool { return u.ExpiresAt != nil && !now.
 
 // Quota is a person's quota and its usage, across all keys that they have had. An admin has no limits.
 type Quota = bus.Budget
+
+// Kind returns the user's kind.
+func (u User) Kind() bus.UserKind {
+	return bus.UserTraits{
+		IsHook: u.Hook != nil, UsesSSO: u.Account != nil, IsEnrolled: u.Enrollment != nil, IsMachine: u.Machine, Role: u.Role,
+	}.Kind()
+}
+
+// IsReclaimed reports whether u took over the username of an absent host through a reusable invite. Anybody with the
+// invite's token can do that, so u inherits the former key's obligations, such as its quota usage, but none of its
+// permissions.
+func (u User) IsReclaimed() bool {
+	return u.Enrollment != nil && u.Rotates != nil && u.CreatedBy == InviteActor
+}

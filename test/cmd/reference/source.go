@@ -42,7 +42,7 @@ type sourceTree struct {
 
 func newSourceTree(tree fs.FS) *sourceTree {
 	s := &sourceTree{tree: tree, packages: map[string]map[string]sourceType{}}
-	for _, root := range []string{"bus", "cli"} {
+	for _, root := range []string{"bus", "cli", "internal"} {
 		s.err = errors.Join(s.err, fs.WalkDir(tree, root, func(dir string, entry fs.DirEntry, err error) error {
 			if err == nil && entry.IsDir() && !strings.Contains(dir, "testdata") {
 				s.dirs = append(s.dirs, dir)
