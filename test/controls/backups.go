@@ -174,8 +174,8 @@ var backupControls = []Control{
 	},
 	{
 		"export-restore", "an export skips the start of the audit log of a restored cluster",
-		[]Edit{{"cli/unibusctl/internal/auditexport/export.go", "case e.wasLogReplaced(overlap):", "case false:"}},
-		[]Test{{Dir: "cli/unibusctl/internal/auditexport", Name: "TestExportStartsAgainAfterARestore"}},
+		[]Edit{{"cli/unibusctl/internal/access/auditexport/export.go", "case e.wasLogReplaced(overlap):", "case false:"}},
+		[]Test{{Dir: "cli/unibusctl/internal/access/auditexport", Name: "TestExportStartsAgainAfterARestore"}},
 	},
 	{
 		"export-restart", "a forged line hides that the end of an exported audit log was cut off",
@@ -184,8 +184,8 @@ var backupControls = []Control{
 	},
 	{
 		"export-neighbours", "an export cuts a file beside its own",
-		[]Edit{{"cli/unibusctl/internal/auditexport/cursor.go", "!rotatedSuffix.MatchString(suffix) ||", `suffix == "" ||`}},
-		[]Test{{Dir: "cli/unibusctl/internal/auditexport", Name: "TestExportLeavesNeighboursAlone"}},
+		[]Edit{{"cli/unibusctl/internal/access/auditexport/cursor.go", "!rotatedSuffix.MatchString(suffix) ||", `suffix == "" ||`}},
+		[]Test{{Dir: "cli/unibusctl/internal/access/auditexport", Name: "TestExportLeavesNeighboursAlone"}},
 	},
 	{
 		"partial-backup", "a drill or recovery takes a backup without messages for a complete one",

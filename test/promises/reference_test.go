@@ -103,10 +103,10 @@ func TestExitCodesAreDocumented(t *testing.T) {
 func TestFieldsAreDocumented(t *testing.T) {
 	t.Parallel()
 	others := []string{ // the browser, and formats of files
-		"ui/", "consequence/", "rooms/ntfy/", "rooms/forward/", "access/accessfile/", "data/backup/file.go", "join/context.go", "auditexport/",
+		"ui/", "access/consequence/", "rooms/ntfy/", "rooms/forward/", "access/accessfile/", "data/backup/file.go", "join/context.go", "access/auditexport/",
 		"data/backup/account_part.go", "data/backup/scheduled.go", "data/streamio/",
 		"data/migrate/oldconf/", "data/migrate/streamcopy/ledger.go",
-		"grantcheck/streams.go", "ops/compare/app_info.go", "ops/compare/app_losses.go", "ops/balance/balance.go", "ops/survivor/streams.go", // responses of servers and nodes
+		"access/grantcheck/streams.go", "ops/compare/app_info.go", "ops/compare/app_losses.go", "ops/balance/balance.go", "ops/survivor/streams.go", // responses of servers and nodes
 		"proxy/protocol.go", "proxy/replicas.go", "proxy/credential.go", "streamclient/client.go", // NATS, and the claims of a token
 		"ops/applied/items.go", "ops/applied/record.go", "ops/deploy/level.go", "cmd/setupcmd/recovery_restore_steps.go", // stored on nodes, in programs, between runs
 		"ops/operation/unfinished.go", "data/migrate/streamcopy/shared.go", "data/migrate/streamcopy/downtime.go",

@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/consequence"
-	"unibus.internal/cli/unibusctl/internal/offboard"
+	"unibus.internal/cli/unibusctl/internal/access/consequence"
+	"unibus.internal/cli/unibusctl/internal/access/offboard"
 )
 
 // explainedChange is an access change with a description of its consequences.

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/consequence"
+	"unibus.internal/cli/unibusctl/internal/access/consequence"
 	"unibus.internal/internal/wording"
 )
 

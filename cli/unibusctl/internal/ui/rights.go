@@ -4,7 +4,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/grantcheck"
+	"unibus.internal/cli/unibusctl/internal/access/grantcheck"
 	"unibus.internal/internal/wording"
 )
 

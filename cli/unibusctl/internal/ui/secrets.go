@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/offboard"
+	"unibus.internal/cli/unibusctl/internal/access/offboard"
 )
 
 // tokenRotationRequest names a login token to replace.

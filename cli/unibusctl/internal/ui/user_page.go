@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/consequence"
-	"unibus.internal/cli/unibusctl/internal/offboard"
+	"unibus.internal/cli/unibusctl/internal/access/consequence"
+	"unibus.internal/cli/unibusctl/internal/access/offboard"
 )
 
 // userState is a user's status, or "expired" for an active user whose access has expired.

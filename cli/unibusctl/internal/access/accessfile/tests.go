@@ -10,7 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/wildcard"
-	"unibus.internal/cli/unibusctl/internal/grantcheck"
+	"unibus.internal/cli/unibusctl/internal/access/grantcheck"
 )
 
 // parseQuestion parses a test from the access file that asks what user can do in an account, and returns t with its

@@ -7,7 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/access/accessfile"
-	"unibus.internal/cli/unibusctl/internal/grantcheck"
+	"unibus.internal/cli/unibusctl/internal/access/grantcheck"
 )
 
 // stateWithGroup is stateWithGrants in which eve has shop through the group dev. groupSection is the matching part of a file.

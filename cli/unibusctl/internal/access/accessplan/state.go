@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/grantcheck"
+	"unibus.internal/cli/unibusctl/internal/access/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/selftest"
 )
 

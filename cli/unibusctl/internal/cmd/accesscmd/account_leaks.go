@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/access/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/grantcheck"
 )
 
 // reportPermissions prints what a grant with subject patterns really allows, after a command has set it, and warns of

@@ -11,9 +11,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/access/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/internal/control/natsperm"
 	"unibus.internal/internal/wording"
 )

@@ -15,9 +15,9 @@ import (
 	"unibus.internal/cli/unibusctl/internal/access/accessapply"
 	"unibus.internal/cli/unibusctl/internal/access/accessfile"
 	"unibus.internal/cli/unibusctl/internal/access/accessplan"
+	"unibus.internal/cli/unibusctl/internal/access/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/internal/control/admin"
 )

@@ -6,9 +6,9 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/access/accessapply"
 	"unibus.internal/cli/unibusctl/internal/access/accessfile"
+	"unibus.internal/cli/unibusctl/internal/access/offboard"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/offboard"
 )
 
 // appliedSecrets deals with the secrets known to the users that an access file revokes, or that --prune suspends.

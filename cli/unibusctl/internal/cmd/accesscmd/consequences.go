@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/access/consequence"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/consequence"
 )
 
 // previewChange prints the side effects that edit would have on user, such as tokens that stop working. adjust, if not

@@ -15,9 +15,9 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/bus/wire/userfile"
+	"unibus.internal/cli/unibusctl/internal/access/consequence"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/consequence"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )

@@ -9,10 +9,10 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/access/consequence"
+	"unibus.internal/cli/unibusctl/internal/access/offboard"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/consequence"
-	"unibus.internal/cli/unibusctl/internal/offboard"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 

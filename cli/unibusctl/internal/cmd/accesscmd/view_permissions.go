@@ -2,8 +2,8 @@ package accesscmd
 
 import (
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/access/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/grantcheck"
 )
 
 // addGrantFields adds lines to f that show a grant as it was given, followed by what it allows.

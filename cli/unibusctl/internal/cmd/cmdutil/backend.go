@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/access/offboard"
 	"unibus.internal/cli/unibusctl/internal/dialog"
-	"unibus.internal/cli/unibusctl/internal/offboard"
 	"unibus.internal/internal/control/admin"
 )
 

@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/consequence"
+	"unibus.internal/cli/unibusctl/internal/access/consequence"
 )
 
 // This file prints what a change does to a user.

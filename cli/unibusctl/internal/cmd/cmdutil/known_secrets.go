@@ -12,9 +12,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/access/offboard"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/dialog"
-	"unibus.internal/cli/unibusctl/internal/offboard"
 	"unibus.internal/internal/wording"
 )
 

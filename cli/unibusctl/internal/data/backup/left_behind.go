@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/consequence"
+	"unibus.internal/cli/unibusctl/internal/access/consequence"
 	"unibus.internal/internal/control/access"
 )
 

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/consequence"
+	"unibus.internal/cli/unibusctl/internal/access/consequence"
 )
 
 // Cluster is the part of the admin API that ends and keeps secrets.

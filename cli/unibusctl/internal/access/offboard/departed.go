@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/access/consequence"
 	"unibus.internal/cli/unibusctl/internal/clierr"
-	"unibus.internal/cli/unibusctl/internal/consequence"
 )
 
 // UserSource reads users, and the credentials that they have created or seen.
