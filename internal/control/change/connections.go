@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"golang.org/x/sync/errgroup"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/line"
@@ -303,9 +304,9 @@ func (s *serverClient) closeConnections(
 	idleTimer := time.AfterFunc(timeout, cancel)
 	defer idleTimer.Stop()
 
-	var wg sync.WaitGroup
 	var mu sync.Mutex
-	semaphore := make(chan struct{}, maxConcurrentKicks)
+	var wg errgroup.Group
+	wg.SetLimit(maxConcurrentKicks)
 	swept := res.Swept
 	swept.Missing = append(swept.Missing, lists.Missing...)
 
@@ -316,9 +317,7 @@ func (s *serverClient) closeConnections(
 				continue
 			}
 
-			semaphore <- struct{}{}
-			wg.Go(func() {
-				defer func() { <-semaphore }()
+			wg.Go(func() error {
 				outcome := s.kick(kickCtx, listing, conn)
 				s.log.Info("connection closed", "key", string(conn.User), "server", listing.Node, "client", conn.CID, "result", outcome)
 
@@ -333,10 +332,11 @@ func (s *serverClient) closeConnections(
 				case !outcome.IsConfirmed() && !slices.Contains(swept.Missing, listing.Node):
 					swept.Missing = append(swept.Missing, listing.Node)
 				}
+				return nil
 			})
 		}
 	}
-	wg.Wait()
+	_ = wg.Wait() // the outcomes are in res
 
 	// A server that listed its connections but failed to close one doesn't count as having answered.
 	swept.Answered = slices.DeleteFunc(swept.Answered, func(n string) bool { return slices.Contains(swept.Missing, n) })

@@ -6,8 +6,9 @@ import (
 	"encoding/json"
 	"slices"
 	"strings"
-	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
@@ -215,17 +216,16 @@ func listAllForwarders(ctx context.Context, s *Store) ([]bus.ForwardInfo, error)
 	keys := make([]string, len(subjects))
 	msgs := make([]*stream.Message, len(subjects))
 	errs := make([]error, len(subjects))
-	slots := make(chan struct{}, maxConcurrentForwarderReads)
-	var reads sync.WaitGroup
+	var reads errgroup.Group
+	reads.SetLimit(maxConcurrentForwarderReads)
 	for i, subject := range subjects {
 		keys[i] = strings.TrimPrefix(subject, stream.Subject(stream.Forwards, ""))
-		slots <- struct{}{}
-		reads.Go(func() {
-			defer func() { <-slots }()
+		reads.Go(func() error {
 			msgs[i], errs[i] = s.Last(ctx, stream.Forwards, keys[i])
+			return nil
 		})
 	}
-	reads.Wait()
+	_ = reads.Wait() // the errors are in errs, where the first in order wins
 	if err := cmp.Or(errs...); err != nil {
 		return forwarders, bus.E(bus.Unavailable, "read the forwarders: %w", err)
 	}

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
@@ -61,15 +63,13 @@ func (s *server) search(ctx context.Context, in searchRequest) (searchResult, er
 
 	result := searchResult{Hits: []searchHit{}, IncompleteRooms: []bus.RoomID{}}
 	var mu sync.Mutex
-	var wg sync.WaitGroup
-	semaphore := make(chan struct{}, maxParallelRooms)
+	var wg errgroup.Group
+	wg.SetLimit(maxParallelRooms)
 	for _, g := range me.Rooms {
 		if in.Room != "" && in.Room != g.Room {
 			continue
 		}
-		semaphore <- struct{}{}
-		wg.Go(func() {
-			defer func() { <-semaphore }()
+		wg.Go(func() error {
 			hits, err := s.searchRoom(ctx, g.Room, filter)
 			mu.Lock()
 			defer mu.Unlock()
@@ -77,9 +77,10 @@ func (s *server) search(ctx context.Context, in searchRequest) (searchResult, er
 			if err != nil {
 				result.IncompleteRooms = append(result.IncompleteRooms, g.Room)
 			}
+			return nil
 		})
 	}
-	wg.Wait()
+	_ = wg.Wait() // the failures are in IncompleteRooms
 
 	slices.Sort(result.IncompleteRooms)
 	slices.SortFunc(result.Hits, func(a, b searchHit) int { return cmp.Or(b.At.Compare(a.At), cmp.Compare(b.Seq, a.Seq)) })

@@ -9,10 +9,10 @@ import (
 	"math"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"golang.org/x/sync/errgroup"
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
@@ -172,16 +172,15 @@ func (s *Streams) ReadSettings(ctx context.Context, cfg sdk.DialConfig, callerGr
 
 	// Read the settings of a few streams at a time.
 	problems := make([]error, len(s.list))
-	slots := make(chan struct{}, maxConcurrentRequests)
-	var wg sync.WaitGroup
+	var wg errgroup.Group
+	wg.SetLimit(maxConcurrentRequests)
 	for i := range s.list {
-		slots <- struct{}{}
-		wg.Go(func() {
+		wg.Go(func() error {
 			s.list[i], problems[i] = reader.readStream(ctx, s.list[i].Name, slices.Concat(subjects, s.imported))
-			<-slots
+			return nil
 		})
 	}
-	wg.Wait()
+	_ = wg.Wait() // the errors are in problems
 	s.Problem = cmp.Or(s.Problem, cmp.Or(problems...))
 }
 

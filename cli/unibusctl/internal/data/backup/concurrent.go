@@ -1,27 +1,38 @@
 package backup
 
 import (
-	"strconv"
+	"context"
 
-	"unibus.internal/internal/control/admin"
+	"golang.org/x/sync/errgroup"
 )
 
 // maxConcurrentRequests is the number of rooms or consumers that are queried at once when only small responses are
 // expected.
 const maxConcurrentRequests = 16
 
+// forEachConcurrently calls do for each item, at most limit at a time, and returns the first error. After an error, it
+// starts no more calls, but lets the running ones finish.
+func forEachConcurrently[T any](items []T, limit int, do func(int, T) error) error {
+	calls, failed := errgroup.WithContext(context.Background())
+	calls.SetLimit(limit)
+	for i, item := range items {
+		calls.Go(func() error {
+			if failed.Err() != nil {
+				return nil
+			}
+			return do(i, item)
+		})
+	}
+	return calls.Wait()
+}
+
 // mapConcurrently calls do for each item, at most limit at a time, and returns the results in the same order. After an
 // error, it starts no more calls.
 func mapConcurrently[T, R any](items []T, limit int, do func(T) (R, error)) ([]R, error) {
 	results := make([]R, len(items))
-	err := admin.RunConcurrently(len(items), limit, strconv.Itoa,
-		func(i int) (R, error) { return do(items[i]) },
-		func(i int, result R) error { results[i] = result; return nil })
+	err := forEachConcurrently(items, limit, func(i int, item T) (err error) {
+		results[i], err = do(item)
+		return err
+	})
 	return results, err
-}
-
-// runTogether runs independent steps concurrently, waits for all of them, and returns the first error.
-func runTogether(steps ...func() error) error {
-	_, err := mapConcurrently(steps, len(steps), func(step func() error) (struct{}, error) { return struct{}{}, step() })
-	return err
 }

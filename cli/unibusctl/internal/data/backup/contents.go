@@ -219,76 +219,100 @@ func (r *Rooms) Close() {
 	}
 }
 
-// contentSources returns the backup parts for room contents: one for each durable room's messages and one for each
-// room's files. A part includes the messages stored when reading of it begins, and only completely uploaded files. If
-// something cannot be read, the backup fails with an error that names it.
-//
-// summarize describes what the parts contained, once they are written. The caller must call done when it has finished
-// with the sources.
-func contentSources(
-	ctx context.Context, snap *rescue.Snapshot, view *lease.View, rooms *Rooms, want Contents,
-) (sources []partSource, summarize func() []*RoomContents, done func(), err error) {
-	totals := roomValidator{byRoom: map[bus.RoomID]*RoomContents{}}
-	var mu sync.Mutex // guards totals and snap.Differences while rooms are read concurrently
-	var messageParts, fileParts []partSource
+// roomParts are the backup parts for room contents: one for each durable room's messages and one for each room's files.
+// A part includes the messages stored when reading of it begins, and only completely uploaded files. If something
+// cannot be read, the backup fails with an error that names it.
+type roomParts struct {
+	snap  *rescue.Snapshot
+	view  *lease.View
+	rooms *Rooms
 
-	// Find out which rooms have files.
-	allRooms := snap.UnpurgedRooms()
+	sources []partSource
+	cancels []func() // stop the prefetching
+
+	mu     sync.Mutex // guards totals and snap.Differences while rooms are read concurrently
+	totals roomValidator
+}
+
+func newRoomParts(snap *rescue.Snapshot, view *lease.View, rooms *Rooms) *roomParts {
+	return &roomParts{snap: snap, view: view, rooms: rooms, totals: roomValidator{byRoom: map[bus.RoomID]*RoomContents{}}}
+}
+
+// list sets p.sources to the parts that want selects, and begins to prefetch them.
+func (p *roomParts) list(ctx context.Context, want Contents) error {
+	allRooms := p.snap.UnpurgedRooms()
 	hasFiles, err := mapConcurrently(allRooms, maxConcurrentRequests, func(room bus.Room) (bool, error) {
 		if !want.Files {
 			return false, nil
 		}
-		stored, err := rooms.files.StoredBlobs(ctx, room.ID)
+		stored, err := p.rooms.files.StoredBlobs(ctx, room.ID)
 		if err != nil {
 			return false, withSkipFlagHint(fmt.Errorf("cannot read the files of room %s: %w", room.ID, err), "--without-files")
 		}
 		return len(stored) > 0, nil
 	})
 	if err != nil {
-		return nil, nil, nil, err
+		return err
 	}
 
+	var messageParts, fileParts []partSource
 	for i, room := range allRooms {
 		if want.Messages && room.Durable {
-			messageParts = append(messageParts, partSource{
-				name:   messagesPartPrefix + string(room.ID),
-				stream: protocol.RoomStream(room.ID), created: room.CreatedAt,
-				forEachRecord: func(emit func(stream.Record) error) (stream.Extent, error) {
-					kept, differences, err := rooms.saveMessages(ctx, view, room, emit)
-					if err != nil {
-						return kept, err
-					}
-					mu.Lock()
-					defer mu.Unlock()
-					snap.Differences = append(snap.Differences, differences...)
-					totals.contentsFor(room.ID).Extent = kept
-					return kept, nil
-				},
-			})
+			messageParts = append(messageParts, p.messagesOf(ctx, room))
 		}
-
-		if !hasFiles[i] {
-			continue
+		if hasFiles[i] {
+			fileParts = append(fileParts, p.filesOf(ctx, room))
 		}
-		fileParts = append(fileParts, partSource{
-			name: filesPartPrefix + string(room.ID), stream: files.Stream,
-			created: room.CreatedAt, forEachRecord: func(emit func(stream.Record) error) (stream.Extent, error) {
-				saved, err := rooms.files.Save(ctx, room.ID, emit)
-				if err != nil {
-					return stream.Extent{}, withSkipFlagHint(err, "--without-files")
-				}
-				mu.Lock()
-				defer mu.Unlock()
-				totals.contentsFor(room.ID).setFiles(saved)
-				return stream.Extent{}, nil
-			},
-		})
 	}
 
 	// Prefetch the two kinds separately. Requests for files have short timeouts, and would wait behind large messages.
 	messageParts, cancelMessages := prefetch(messageParts)
 	fileParts, cancelFiles := prefetch(fileParts)
-	return append(messageParts, fileParts...), totals.rooms, func() { cancelMessages(); cancelFiles() }, nil
+	p.sources = slices.Concat(messageParts, fileParts)
+	p.cancels = []func(){cancelMessages, cancelFiles}
+	return nil
+}
+
+// messagesOf returns the part with a durable room's messages.
+func (p *roomParts) messagesOf(ctx context.Context, room bus.Room) partSource {
+	save := func(emit func(stream.Record) error) (stream.Extent, error) {
+		kept, differences, err := p.rooms.saveMessages(ctx, p.view, room, emit)
+		if err != nil {
+			return kept, err
+		}
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.snap.Differences = append(p.snap.Differences, differences...)
+		p.totals.contentsFor(room.ID).Extent = kept
+		return kept, nil
+	}
+	return partSource{name: messagesPartPrefix + string(room.ID), stream: bus.RoomStream(room.ID), created: room.CreatedAt, forEachRecord: save}
+}
+
+// filesOf returns the part with a room's files.
+func (p *roomParts) filesOf(ctx context.Context, room bus.Room) partSource {
+	save := func(emit func(stream.Record) error) (stream.Extent, error) {
+		saved, err := p.rooms.files.Save(ctx, room.ID, emit)
+		if err != nil {
+			return stream.Extent{}, withSkipFlagHint(err, "--without-files")
+		}
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.totals.contentsFor(room.ID).setFiles(saved)
+		return stream.Extent{}, nil
+	}
+	return partSource{name: filesPartPrefix + string(room.ID), stream: files.Stream, created: room.CreatedAt, forEachRecord: save}
+}
+
+// summarize describes what the parts contained, once they are written. The result is never nil.
+func (p *roomParts) summarize() []*RoomContents {
+	return append([]*RoomContents{}, p.totals.rooms()...)
+}
+
+func (p *roomParts) stopPrefetching() {
+	for _, cancel := range p.cancels {
+		cancel()
+	}
 }
 
 // saveMessages emits a room's messages, except those that users have deleted, and returns their range. The range is
@@ -736,15 +760,14 @@ func (r *contentRestorer) createMissingStreams(ctx context.Context) error {
 	if r.rooms == nil { // the restore doesn't include room contents
 		return nil
 	}
-	_, err := mapConcurrently(r.backup.durableRooms(), admin.MaxConcurrentStreamChanges, func(room bus.Room) (none struct{}, err error) {
-		if _, known, _ := r.backup.snap.Restorable(r.live.View.State(), room.ID); !known { // known: the cluster already has the room
-			room.Retention = r.retentionFor(room)
-			err = r.ensureStream(ctx, room)
-			longwork.Advance(ctx)
+	return forEachConcurrently(r.backup.durableRooms(), admin.MaxConcurrentStreamChanges, func(_ int, room bus.Room) error {
+		if _, isInCluster, _ := r.backup.snap.Restorable(r.live.View.State(), room.ID); isInCluster {
+			return nil
 		}
-		return none, err
+		defer longwork.Advance(ctx)
+		room.Retention = r.retentionFor(room)
+		return r.ensureStream(ctx, room)
 	})
-	return err
 }
 
 // ensureStream gives a restored room an empty stream, unless it has one.

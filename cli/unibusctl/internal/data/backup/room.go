@@ -10,7 +10,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -144,12 +143,9 @@ func (r *Restorable) restoreRoomKeys(ctx context.Context, store *change.Store, i
 		return k.Value == nil || !strings.HasPrefix(k.Key, string(id)+".")
 	})
 
-	// Write the keys concurrently. The helper has two features that aren't needed here. It runs items with the same
-	// group name one after another, so use each item's index as its name. It also passes each result to a callback, so
-	// use an empty result and ignore it.
-	return admin.RunConcurrently(len(keys), admin.MaxConcurrentChanges, strconv.Itoa /* group name */, func(i int) (struct{}, error) {
-		return struct{}{}, change.RestoreRecord(ctx, store, stream.RoomKeys, keys[i])
-	}, func(int, struct{}) error { return nil })
+	return forEachConcurrently(keys, admin.MaxConcurrentChanges, func(_ int, key stream.Record) error {
+		return change.RestoreRecord(ctx, store, stream.RoomKeys, key)
+	})
 }
 
 // Extracted describes the directory that Extract has written.

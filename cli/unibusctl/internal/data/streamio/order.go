@@ -2,7 +2,8 @@ package streamio
 
 import (
 	"slices"
-	"sync"
+
+	"golang.org/x/sync/errgroup"
 )
 
 // InWaves sorts items into groups (waves), so that each item is in a later wave than the items that it must come after.
@@ -49,14 +50,10 @@ func findFirstCycle[T comparable](items []T, comesAfter func(item, other T) bool
 
 // ForEach calls do concurrently for all items, at most limit at a time, and waits for all calls to return.
 func ForEach[T any](items []T, limit int, do func(int, T)) {
-	slots := make(chan struct{}, limit)
-	var wg sync.WaitGroup
+	var calls errgroup.Group
+	calls.SetLimit(limit)
 	for i, item := range items {
-		slots <- struct{}{}
-		wg.Go(func() {
-			defer func() { <-slots }()
-			do(i, item)
-		})
+		calls.Go(func() error { do(i, item); return nil })
 	}
-	wg.Wait()
+	_ = calls.Wait() // no call returns an error
 }

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"unibus.internal/bus"
 	"unibus.internal/internal/health/condition"
 	"unibus.internal/internal/natsd/appstream"
@@ -144,18 +146,15 @@ func addLiveAccountReplicas(ctx context.Context, monitor *sys.Monitor, ids []str
 
 	// Each stream needs a request. If they ran one by one, a busy server wouldn't get to the last streams in time, and
 	// their repair would take another restart.
-	var requests sync.WaitGroup
 	var mu sync.Mutex // guards live
-	slots := make(chan struct{}, maxRaftRequests)
+	var requests errgroup.Group
+	requests.SetLimit(maxRaftRequests)
 	for _, r := range replicas {
 		if _, isWanted := slices.BinarySearch(ids, r.FullName()); !isWanted || r.SingleReplica {
 			continue
 		}
 
-		slots <- struct{}{}
-		requests.Go(func() {
-			defer func() { <-slots }()
-
+		requests.Go(func() error {
 			groups, _ := readRaftGroups(ctx, monitor, r.Account.NATSAccount(), r.Group)
 			if group := groups[r.Group]; group != nil {
 				group.lastSeq = r.State.LastSeq
@@ -166,9 +165,10 @@ func addLiveAccountReplicas(ctx context.Context, monitor *sys.Monitor, ids []str
 				defer mu.Unlock()
 				live[r.FullName()] = group
 			}
+			return nil
 		})
 	}
-	requests.Wait()
+	_ = requests.Wait() // a failed request leaves its replica out
 }
 
 // troubledAccountStreamsLocked returns up to reporting.MaxNotices application streams whose local replica is corrupt,

@@ -8,10 +8,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
+	"golang.org/x/sync/errgroup"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/protocol"
@@ -197,16 +197,15 @@ func (s *Service) Consumers(ctx context.Context, room bus.RoomID) ([]bus.Consume
 		names = slices.DeleteFunc(names, func(name string) bool { return !strings.Contains(name, "~") })
 
 		all := make([]bus.ConsumerInfo, len(names))
-		slots := make(chan struct{}, maxParallelInfos)
-		var requests sync.WaitGroup
+		var requests errgroup.Group
+		requests.SetLimit(maxParallelInfos)
 		for i, name := range names {
-			slots <- struct{}{}
-			requests.Go(func() {
-				defer func() { <-slots }()
+			requests.Go(func() error {
 				all[i] = s.describeConsumer(ctx, api, room, name)
+				return nil
 			})
 		}
-		requests.Wait()
+		_ = requests.Wait() // no request returns an error
 
 		slices.SortFunc(all, func(a, b bus.ConsumerInfo) int {
 			return cmp.Or(cmp.Compare(a.Handle, b.Handle), cmp.Compare(a.Name, b.Name))

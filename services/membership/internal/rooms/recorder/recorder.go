@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/time/rate"
 
 	"unibus.internal/bus"
@@ -279,15 +280,12 @@ func (r *Recorder) syncRooms(parent context.Context) {
 // recordAll starts recording (storing the messages of) each of the rooms, several at a time. It returns the number of
 // rooms that could not be recorded.
 func (r *Recorder) recordAll(ctx context.Context, rooms map[bus.RoomID]bus.Room) int64 {
-	var wg sync.WaitGroup
 	var unrecorded atomic.Int64
-	sem := make(chan struct{}, maxParallelRooms)
+	var wg errgroup.Group
+	wg.SetLimit(maxParallelRooms)
 
 	for _, record := range rooms {
-		wg.Go(func() {
-			sem <- struct{}{}
-			defer func() { <-sem }()
-
+		wg.Go(func() error {
 			// The room may have waited seconds for its turn, so use its current retention limits.
 			if current, _, _ := r.cfg.View.State().Room(record.ID); current.Durable {
 				record.Retention = current.Retention
@@ -295,9 +293,10 @@ func (r *Recorder) recordAll(ctx context.Context, rooms map[bus.RoomID]bus.Room)
 			if !r.recordRoom(ctx, record) {
 				unrecorded.Add(1)
 			}
+			return nil
 		})
 	}
-	wg.Wait()
+	_ = wg.Wait() // the failures are counted
 	return unrecorded.Load()
 }
 
