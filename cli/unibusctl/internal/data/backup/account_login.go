@@ -75,7 +75,8 @@ func askUntilOneResponds[T any](ctx context.Context, view *lease.View, ask func(
 		if err != nil {
 			return err
 		}
-		if byNode, err = ask(nodes); len(byNode) == 0 {
+		byNode, err = ask(nodes)
+		if len(byNode) == 0 {
 			return cmp.Or(err, jsapi.ErrNoResponse)
 		}
 		return nil

@@ -62,11 +62,9 @@ func (r *accountRestorer) planOrigins(ctx context.Context) (err error) {
 	}
 
 	// Find out how far each stream had read its sources.
-	for _, report := range r.reports {
-		if report.Action != ActionWrite {
-			continue
-		}
-		if report.sources, err = report.original().FindSources(report.saved.Sources, r.backupReader(report)); err != nil {
+	for _, report := range r.reportsToWrite() {
+		report.sources, err = report.original().FindSources(report.saved.Sources, r.backupReader(report))
+		if err != nil {
 			return err
 		}
 	}
@@ -75,10 +73,7 @@ func (r *accountRestorer) planOrigins(ctx context.Context) (err error) {
 	// remote sites (leaf nodes).
 	r.askSites(ctx)
 	r.loadCurrentShares(ctx)
-	for _, report := range r.reports {
-		if report.Action != ActionWrite {
-			continue
-		}
+	for _, report := range r.reportsToWrite() {
 		r.listImporterStreams(ctx, report)
 		r.skipUsedSequences(report)
 		r.noteExistingSources(report)
@@ -87,8 +82,13 @@ func (r *accountRestorer) planOrigins(ctx context.Context) (err error) {
 		}
 	}
 
-	// Check whether each source will find the same stream that it was reading before. IsOriginUnverified means that it may
-	// not, so its saved position can't be trusted.
+	r.verifyOrigins(ctx)
+	return ctx.Err()
+}
+
+// verifyOrigins checks whether each source will find the same stream that it was reading before. It sets
+// IsOriginUnverified if it may not, so that its saved position can't be trusted.
+func (r *accountRestorer) verifyOrigins(ctx context.Context) {
 	for _, report := range r.reports {
 		for i, p := range report.sources {
 			if site := r.siteOf(report.Account, p.Origin); site != nil {
@@ -99,7 +99,6 @@ func (r *accountRestorer) planOrigins(ctx context.Context) (err error) {
 				!r.hasExistingOrigin(ctx, report.Account, p)
 		}
 	}
-	return ctx.Err()
 }
 
 // warnOfDuplicates adds the warnings about sources that may copy messages again. It is for a dry run: a real restore
@@ -129,7 +128,8 @@ func (r *accountRestorer) listImporterStreams(ctx context.Context, origin *Strea
 
 		// Store the list even after an error, so that the account isn't asked again.
 		list, err := r.client(s.To).ListOnce(ctx, "STREAM.LIST")
-		if r.existing[s.To] = list.Streams; err != nil {
+		r.existing[s.To] = list.Streams
+		if err != nil {
 			origin.addNote("if account %s has a mirror that is ahead of it, that skips new messages; the account cannot be read: %v",
 				s.To, err)
 		}

@@ -136,25 +136,32 @@ func (v *accountValidator) beginPart(part string) error {
 // Revision numbers the attempt to copy the stream.
 func (v *accountValidator) addRecord(r stream.Record, line span) (err error) {
 	account := v.accounts[len(v.accounts)-1]
+	defer func() {
+		if err != nil {
+			err = fmt.Errorf("account %s: %w", account.Account, err)
+		}
+	}()
+
 	switch r.Key {
 	case keyOmitted:
 		var o Omission
-		err = json.Unmarshal(r.Value, &o)
+		if err := json.Unmarshal(r.Value, &o); err != nil {
+			return err
+		}
 		account.Omitted = append(account.Omitted, o)
 	case keyShares:
-		err = json.Unmarshal(r.Value, &account.Shares)
+		return json.Unmarshal(r.Value, &account.Shares)
 	case keyMessages:
-		if err = v.enterAttempt(r.Revision); err == nil {
-			v.records = span{cmp.Or(v.records.start, line.start), line.end} // extend the span to this line
-			err = readBatch(r.Value, v.tally.add)
+		if err := v.enterAttempt(r.Revision); err != nil {
+			return err
 		}
+		v.records = span{cmp.Or(v.records.start, line.start), line.end} // extend the span to this line
+		return readBatch(r.Value, v.tally.add)
 	case keyStream:
-		if err = v.enterAttempt(r.Revision); err == nil {
-			err = v.addStream(account, r.Value)
+		if err := v.enterAttempt(r.Revision); err != nil {
+			return err
 		}
-	}
-	if err != nil {
-		return fmt.Errorf("account %s: %w", account.Account, err)
+		return v.addStream(account, r.Value)
 	}
 	return nil
 }

@@ -141,36 +141,29 @@ func (r *accountRestorer) close() {
 func (r *accountRestorer) plan(ctx context.Context, accounts []*AccountContents, out *Report) error {
 	r.clients = map[bus.AppAccount]*streamio.Client{}
 	r.existing = map[bus.AppAccount][]jsapi.StreamInfo{}
-	var declared map[string]sys.AppAccounts // the accounts that each server has; fetched when first needed
+	// The accounts that each server has are fetched when first needed.
+	fetchDeclared := sync.OnceValues(func() (map[string]sys.AppAccounts, error) { return r.options.Login.Declared(ctx) })
 
 	for _, a := range accounts {
-		isSkipped := slices.Contains(r.options.Skip, a.Account)
 		for _, o := range a.Omitted {
 			out.Omitted = append(out.Omitted, AccountOmission{a.Account, o})
 		}
 
-		var reports []*StreamReport
-		for _, s := range a.saved {
-			report := &StreamReport{
-				Account: a.Account, StreamContents: s.StreamContents,
-				Action: ActionWrite, As: r.options.As, saved: s,
-			}
-			report.Consumers = len(report.consumers())
-			if isSkipped {
+		reports := r.newReports(a)
+		r.reports = append(r.reports, reports...)
+		if slices.Contains(r.options.Skip, a.Account) {
+			for _, report := range reports {
 				report.skip("--skip-account names its account")
 			}
-			reports = append(reports, report)
+			continue
 		}
-		r.reports = append(r.reports, reports...)
-		if isSkipped || len(reports) == 0 {
+		if len(reports) == 0 {
 			continue
 		}
 
-		var err error
-		if declared == nil {
-			if declared, err = r.options.Login.Declared(ctx); err != nil {
-				return err
-			}
+		declared, err := fetchDeclared()
+		if err != nil {
+			return err
 		}
 		if err := checkDeclared(a.Account, declared, reports); err != nil {
 			return err
@@ -190,6 +183,21 @@ func (r *accountRestorer) plan(ctx context.Context, accounts []*AccountContents,
 	out.UncheckedSites = r.uncheckedSites()
 	out.MissingShares, err = r.findMissingShares(ctx, accounts)
 	return err
+}
+
+// newReports returns a report for each backed-up stream of an account, with ActionWrite.
+func (r *accountRestorer) newReports(a *AccountContents) (reports []*StreamReport) {
+	for _, s := range a.saved {
+		report := &StreamReport{Account: a.Account, StreamContents: s.StreamContents, Action: ActionWrite, As: r.options.As, saved: s}
+		report.Consumers = len(report.consumers())
+		reports = append(reports, report)
+	}
+	return reports
+}
+
+// reportsToWrite returns the reports of the streams that are planned to be written.
+func (r *accountRestorer) reportsToWrite() []*StreamReport {
+	return slices.DeleteFunc(slices.Clone(r.reports), func(report *StreamReport) bool { return report.Action != ActionWrite })
 }
 
 // fail marks the stream as not restored because of err.

@@ -67,7 +67,7 @@ func accountSources(ctx context.Context, login AccountLogin, skip []bus.AppAccou
 
 	// Each precedence says that one account must be backed up before another.
 	//
-	// early has the present positions of the consumers that feed such mirrors and sources. If the mirror is copied
+	// earlyConsumers has the present positions of the consumers that feed such mirrors and sources. If the mirror is copied
 	// first, its consumer moves on in the meantime. Restored with that later position, it would skip messages that the
 	// mirror's copy lacks. So the backup saves the early one.
 	precedences, earlyConsumers := findPrecedences(ctx, login, shares, names)
@@ -352,28 +352,31 @@ func (s *streamSaver) copyMessages(ctx context.Context, before jsapi.StreamInfo)
 		c.subjectHashes = map[uint64]bool{}
 	}
 
-	// Take the snapshot, which passes each message to c.add. snapshot has the stream's settings and state at its start.
-	// After an error, the steps below are skipped.
+	// Take the snapshot, which passes each message to c.add. start has the stream's settings and state at its beginning.
 	start, err := s.client.Snapshot(ctx, name, before.State.Bytes, streamio.SmallChunkBytes, c.add)
+	if err != nil {
+		return nil, err
+	}
 	c.stateAtStart = start.State
 	c.snapshotMessages = c.messages
 
 	// Messages that were replaced during the snapshot are missing from it, so fetch their replacements.
-	if err == nil && c.subjectHashes != nil && c.messages < start.State.Messages {
+	if before.Config.ReplacesMessages() && c.messages < start.State.Messages {
 		err = c.addReplacements(ctx, start.State.LastSeq)
+		if err != nil {
+			return nil, err
+		}
 	}
-	if err == nil {
-		err = c.flush()
+	if err := c.flush(); err != nil {
+		return nil, err
 	}
 
 	// Desired is set while a stream is being scaled or moved. Its snapshot then still has the old settings, so save the
 	// new ones.
-	if wanted := before.Config; err == nil && before.Cluster.Desired != nil {
+	if before.Cluster.Desired != nil {
+		wanted := before.Config
 		start.Config = jsapi.WithFields(start.Config,
 			jsapi.Fields{"num_replicas": wanted.Replicas, "retention": wanted.Retention, "placement": wanted.Placement})
-	}
-	if err != nil {
-		return nil, err
 	}
 
 	// Describe the copy.

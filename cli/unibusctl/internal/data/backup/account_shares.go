@@ -24,7 +24,8 @@ func DeclaredShares(ctx context.Context, view *lease.View) (shares []bus.AppShar
 		}
 
 		var responded int
-		if shares, responded, err = sys.RequestAppShares(ctx, view.Config().Conn, nodes); responded == 0 {
+		shares, responded, err = sys.RequestAppShares(ctx, view.Config().Conn, nodes)
+		if responded == 0 {
 			return jsapi.ErrNoResponse
 		}
 		return err
@@ -144,13 +145,14 @@ func sharesTo(account bus.AppAccount, shares []bus.AppShare) []bus.AppShare {
 // loadCurrentShares asks the cluster for its shares, because another account may have begun to mirror a stream after the
 // backup. If that fails, it adds a note to each stream that is to be written.
 func (r *accountRestorer) loadCurrentShares(ctx context.Context) {
-	written := slices.DeleteFunc(slices.Clone(r.reports), func(report *StreamReport) bool { return report.Action != ActionWrite })
+	written := r.reportsToWrite()
 	if len(written) == 0 || r.options.Login.Shares == nil { // Login.Shares is nil in a restore drill
 		return
 	}
 
 	var err error
-	if r.currentShares, err = r.options.Login.Shares(ctx); err == nil {
+	r.currentShares, err = r.options.Login.Shares(ctx)
+	if err == nil {
 		return
 	}
 	for _, report := range written {

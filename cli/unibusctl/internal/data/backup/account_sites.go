@@ -182,8 +182,10 @@ func (r *accountRestorer) lastReadAtSites(restored *StreamReport) (last uint64) 
 	r.eachSiteReader(restored, func(site bus.Handle, reader jsapi.StreamInfo, link jsapi.Origin) {
 		// link is the reader's mirror or source setting. A mirror's position is its own last sequence, because it keeps
 		// the original numbers.
+		isSource := reader.Config.Mirror == nil
+		isPlainSource := isSource && link.Consumer == nil
 		position := reader.State.LastSeq
-		if reader.Config.Mirror == nil {
+		if isSource {
 			position = positionOf(reader, link)
 		}
 
@@ -193,11 +195,11 @@ func (r *accountRestorer) lastReadAtSites(restored *StreamReport) (last uint64) 
 		}
 
 		switch {
-		case position <= restored.LastSeq, reader.Config.Mirror == nil && link.Consumer == nil: // it isn't ahead of the backup, or it is a plain source
+		case position <= restored.LastSeq, isPlainSource: // it accepts all new messages
 		case position-restored.LastSeq > maxSiteLead: // implausibly far ahead
 			restored.addNote("stream %s at site %s is at message %d, too far ahead of the backup to continue from there, so it will "+
 				"miss new messages: "+advice, bus.ShellQuote(reader.Config.Name), site, position)
-		case reader.Config.Mirror == nil: // a source with its own consumer
+		case isSource: // with its own consumer
 			last = max(last, position)
 		default:
 			// A mirror, which also keeps the messages that the restore has undone.

@@ -51,7 +51,8 @@ func (s *accountSaver) saveConcurrently(ctx context.Context, savers []*streamSav
 		go func() {
 			defer close(next)
 			defer release()
-			if saver.saveStream(ctx); saver.hasFailedToWrite() {
+			saver.saveStream(ctx)
+			if saver.hasFailedToWrite() {
 				cancel()
 			}
 		}()

@@ -136,7 +136,11 @@ func (j *streamJob) resetWriter() {
 // forEachJob runs step concurrently for the jobs that haven't failed, and stores each result in the job's err.
 func forEachJob(ctx context.Context, jobs []*streamJob, step func(*streamJob, context.Context) error) {
 	streamio.ForEach(jobs, streamio.MaxConcurrentStreams, func(_ int, j *streamJob) {
-		if j.err = cmp.Or(j.err, ctx.Err()); j.err == nil {
+		switch {
+		case j.err != nil: // an earlier step has failed
+		case ctx.Err() != nil:
+			j.err = ctx.Err()
+		default:
 			j.err = step(j, ctx)
 			longwork.Advance(ctx)
 		}
@@ -156,14 +160,12 @@ func (j *streamJob) load(ctx context.Context) error {
 	}
 
 	for attempt := 1; ; attempt++ {
-		err := j.upload(ctx)
+		err := j.loadOnce(ctx)
 		if err == nil {
-			err = j.readBack(ctx)
+			return nil
 		}
-		if err == nil {
-			err = j.writer.Replicate(ctx)
-		}
-		if err == nil || !j.prepareRetry(ctx, err) || attempt == maxWriteAttempts {
+		canRetry := j.prepareRetry(ctx, err)
+		if !canRetry || attempt == maxWriteAttempts {
 			return err
 		}
 
@@ -176,6 +178,17 @@ func (j *streamJob) load(ctx context.Context) error {
 		}
 		j.resetWriter()
 	}
+}
+
+// loadOnce makes one attempt to upload, verify and replicate the stream.
+func (j *streamJob) loadOnce(ctx context.Context) error {
+	if err := j.upload(ctx); err != nil {
+		return err
+	}
+	if err := j.readBack(ctx); err != nil {
+		return err
+	}
+	return j.writer.Replicate(ctx)
 }
 
 // prepareRetry reports whether the upload should be repeated after err. That requires that err came from a lost node,
@@ -198,7 +211,8 @@ func (j *streamJob) log(text string) {
 func (j *streamJob) upload(ctx context.Context) error {
 	// Wait for a share of the upload capacity. A small message counts as minUploadBytes, because a server may sync each
 	// message to disk.
-	defer j.restorer.uploads.acquire(ctx, max(j.Bytes, int64(j.Messages)*minUploadBytes))()
+	release := j.restorer.uploads.acquire(ctx, max(j.Bytes, int64(j.Messages)*minUploadBytes))
+	defer release()
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
@@ -216,10 +230,12 @@ func (j *streamJob) upload(ctx context.Context) error {
 // readBack verifies the uploaded stream against the backup, and sets j.Verified if it has every message. Missing
 // messages are an error, unless the stream's limits or consumers can have removed them.
 func (j *streamJob) readBack(ctx context.Context) error {
-	defer j.restorer.downloads.acquire(ctx, j.Bytes)()
+	release := j.restorer.downloads.acquire(ctx, j.Bytes)
+	defer release()
 
 	// Try the fast checksum comparison first. If that fails, the full comparison finds out what is wrong.
-	if _, j.Verified, _ = j.writer.ReadBack(ctx); j.Verified {
+	_, j.Verified, _ = j.writer.ReadBack(ctx)
+	if j.Verified {
 		return nil
 	}
 

@@ -51,10 +51,10 @@ func readBlocks(f *os.File, size int64, w io.Writer) (*checkedBlocks, error) {
 
 	for index := int64(0); index*blockSize < size; index++ {
 		block, tag, err := b.read(index)
-		if err == nil {
-			_, err = w.Write(block)
-		}
 		if err != nil {
+			return nil, err
+		}
+		if _, err := w.Write(block); err != nil {
 			return nil, err
 		}
 		b.tags = append(b.tags, tag)

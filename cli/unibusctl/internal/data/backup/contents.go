@@ -304,10 +304,8 @@ func (p *roomParts) filesOf(ctx context.Context, room bus.Room) partSource {
 	return partSource{name: filesPartPrefix + string(room.ID), stream: files.Stream, created: room.CreatedAt, forEachRecord: save}
 }
 
-// summarize describes what the parts contained, once they are written. The result is never nil.
-func (p *roomParts) summarize() []*RoomContents {
-	return append([]*RoomContents{}, p.totals.rooms()...)
-}
+// summarize describes what the parts contained, once they are written.
+func (p *roomParts) summarize() []*RoomContents { return p.totals.rooms() }
 
 func (p *roomParts) stopPrefetching() {
 	for _, cancel := range p.cancels {
@@ -674,45 +672,66 @@ func (r *contentRestorer) planFiles(ctx context.Context, c *RoomContents, room b
 		return report
 	}
 
-	// Find out which files the room has now, and which were deleted after the backup.
-	stored := []record.StoredBlob{}
-	hasNewerList := false
-	deleted := map[string]bool{}
+	var current roomFiles
 	if skipReason == "" {
 		var err error
-		if stored, err = r.rooms.files.StoredBlobs(ctx, c.Room); err == nil && !room.Purged {
-			hasNewerList, err = r.rooms.files.HasDirectorySince(ctx, c.Room, r.backup.CreatedAt)
-		}
-		if err == nil {
-			deleted, err = r.filesDeletedSinceBackup(ctx, c.Room)
-		}
+		current, err = r.readRoomFiles(ctx, c.Room, room)
 		if err != nil {
 			return nil, err
 		}
 	}
 
 	for _, file := range c.blobs {
-		i := slices.IndexFunc(stored, func(other record.StoredBlob) bool { return other.Name == file.Name })
-		var report *RoomReport
-		switch {
-		case skipReason != "":
-			report = reportFor(ActionSkip, skipReason)
-		// The file isn't in the room. It was deleted after the backup if the audit log says so, or if the file store is
-		// older than the backup and still has the room's file list (hasNewerList), which rules out a loss.
-		case i < 0 && (hasNewerList || deleted[string(file.Name)]):
-			report = reportFor(ActionSkip, "deleted here since; backup extract writes them into a directory")
-		case i < 0:
-			report = reportFor(ActionWrite, "")
-		case stored[i].SHA256 == file.SHA256:
-			report = reportFor(ActionSame, "")
-		default:
-			report = reportFor(ActionSkip, fmt.Sprintf("the room has another file %s here, and keeps it", file.Name))
+		action, reason := ActionSkip, skipReason
+		if skipReason == "" {
+			action, reason = current.decide(bus.StoredBlob{Name: file.Name, SHA256: file.SHA256})
 		}
+		report := reportFor(action, reason)
 		report.Count++
 		report.Bytes += file.Size
 		report.files = append(report.files, file)
 	}
 	return reports, nil
+}
+
+// roomFiles is what the cluster knows about a room's files.
+type roomFiles struct {
+	stored []bus.StoredBlob
+	// hasNewerList is true if the file store is older than the backup and still has the room's file list. That rules
+	// out a loss.
+	hasNewerList bool
+	deleted      map[string]bool // by name: deleted since the backup, according to the audit log
+}
+
+// readRoomFiles finds out which files the room has now, and which were deleted after the backup.
+func (r *contentRestorer) readRoomFiles(ctx context.Context, id bus.RoomID, room bus.Room) (current roomFiles, err error) {
+	current.stored, err = r.rooms.files.StoredBlobs(ctx, id)
+	if err != nil {
+		return current, err
+	}
+	if !room.Purged {
+		current.hasNewerList, err = r.rooms.files.HasDirectorySince(ctx, id, r.backup.CreatedAt)
+		if err != nil {
+			return current, err
+		}
+	}
+	current.deleted, err = r.filesDeletedSinceBackup(ctx, id)
+	return current, err
+}
+
+// decide returns what to do with a backed-up file, and the reason for a skip.
+func (f roomFiles) decide(file bus.StoredBlob) (action, reason string) {
+	i := slices.IndexFunc(f.stored, func(other bus.StoredBlob) bool { return other.Name == file.Name })
+	isMissing := i < 0
+	switch {
+	case isMissing && (f.hasNewerList || f.deleted[string(file.Name)]):
+		return ActionSkip, "deleted here since; backup extract writes them into a directory"
+	case isMissing:
+		return ActionWrite, ""
+	case f.stored[i].SHA256 == file.SHA256:
+		return ActionSame, ""
+	}
+	return ActionSkip, fmt.Sprintf("the room has another file %s here, and keeps it", file.Name)
 }
 
 // auditPageSize is the number of audit entries that one request reads.

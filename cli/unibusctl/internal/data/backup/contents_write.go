@@ -41,66 +41,21 @@ func (r *contentRestorer) write(ctx context.Context) error {
 		return nil
 	}
 
-	var previous *RoomReport
-	var current *partWriter
-	var running []*partWriter
-
-	// waitUntilAtMost waits for the oldest writers until only count are left, and returns their first error.
-	waitUntilAtMost := func(count int) (err error) {
-		for ; len(running) > count; running = running[1:] {
-			<-running[0].ended
-			err = cmp.Or(err, running[0].err)
-		}
-		return err
-	}
-
-	err := r.backup.scanRooms(lineHandler{
+	writers := &partWriters{restorer: r}
+	scanErr := r.backup.scanRooms(lineHandler{
 		onPartBegin: func(part rescue.Part) error {
-			report := writes[part.Name]
-			if report == nil {
-				return nil
-			}
-
-			// Make room for another writer.
-			maxRunning := maxConcurrentRestores - 1
-			if previous != nil && r.mustRunSequentially(previous, report) {
-				maxRunning = 0
-			}
-			if err := waitUntilAtMost(maxRunning); err != nil {
-				return err
-			}
-
-			previous = report
-			current = r.startWriter(ctx, report)
-			running = append(running, current)
-			return nil
-		},
-		onRecord: func(_ string, m stream.Record) error {
-			if current == nil {
-				return nil
-			}
-			select {
-			case current.records <- m:
-				current.sent.Add(ctx, recordBytes(m))
-				return nil
-			case <-current.ended:
-				return current.err
-			}
-		},
-		onPartEnd: func(string, stream.Extent) error {
-			if current != nil {
-				close(current.records)
-				current = nil
+			if report := writes[part.Name]; report != nil {
+				return writers.beginPart(ctx, report)
 			}
 			return nil
 		},
+		onRecord:  func(_ string, m stream.Record) error { return writers.send(ctx, m) },
+		onPartEnd: func(string, stream.Extent) error { writers.endPart(); return nil },
 	})
 
-	// If the scan failed within a part, let that part's writer finish.
-	if current != nil {
-		close(current.records)
-	}
-	if err := cmp.Or(err, waitUntilAtMost(0)); err != nil {
+	writers.endPart() // if the scan failed within a part, this lets that part's writer finish
+	writeErr := writers.waitUntilAtMost(0)
+	if err := cmp.Or(scanErr, writeErr); err != nil {
 		return err
 	}
 
@@ -110,6 +65,64 @@ func (r *contentRestorer) write(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// partWriters passes the records of one part after another to their writers, and limits how many of those run at once.
+type partWriters struct {
+	restorer *contentRestorer
+	previous *RoomReport   // of the part that began last
+	current  *partWriter   // nil outside a part that is written
+	running  []*partWriter // oldest first
+}
+
+// beginPart starts the writer of report's part, once there is room for it. It returns any error of the writers that it
+// has waited for.
+func (w *partWriters) beginPart(ctx context.Context, report *RoomReport) error {
+	maxRunning := maxConcurrentRestores - 1
+	if w.previous != nil && w.restorer.mustRunSequentially(w.previous, report) {
+		maxRunning = 0
+	}
+	if err := w.waitUntilAtMost(maxRunning); err != nil {
+		return err
+	}
+
+	w.previous = report
+	w.current = w.restorer.startWriter(ctx, report)
+	w.running = append(w.running, w.current)
+	return nil
+}
+
+// send passes a record to the current part's writer, if there is one. If that has ended, it returns its error.
+func (w *partWriters) send(ctx context.Context, m stream.Record) error {
+	if w.current == nil {
+		return nil
+	}
+	select {
+	case w.current.records <- m:
+		w.current.sent.Add(ctx, recordBytes(m))
+		return nil
+	case <-w.current.ended:
+		return w.current.err
+	}
+}
+
+// endPart tells the current part's writer, if there is one, that no more records follow.
+func (w *partWriters) endPart() {
+	if w.current != nil {
+		close(w.current.records)
+		w.current = nil
+	}
+}
+
+// waitUntilAtMost waits for the oldest writers until only count are left, and returns their first error.
+func (w *partWriters) waitUntilAtMost(count int) (err error) {
+	for len(w.running) > count {
+		oldest := w.running[0]
+		w.running = w.running[1:]
+		<-oldest.ended
+		err = cmp.Or(err, oldest.err)
+	}
+	return err
 }
 
 // mustRunSequentially reports whether previous must be finished before next starts. Requests for files would time out

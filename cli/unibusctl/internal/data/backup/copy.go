@@ -29,22 +29,19 @@ func SaveCopy(
 	defer f.Cleanup()
 
 	w := bufio.NewWriterSize(f, 64<<10)
-	_, err = writeLines(w, snapshotInfo{at, stream.FirstLevel},
-		[]partSource{{
-			name: name, stream: name, created: at,
-			forEachRecord: func(emit func(stream.Record) error) (_ stream.Extent, err error) {
-				extent, err = each(emit)
-				return extent, err
-			},
-		}})
+	part := partSource{name: name, stream: name, created: at}
+	part.forEachRecord = func(emit func(stream.Record) error) (_ stream.Extent, err error) {
+		extent, err = each(emit)
+		return extent, err
+	}
+	if _, err := writeLines(w, snapshotInfo{at, stream.FirstLevel}, []partSource{part}); err != nil {
+		return extent, err
+	}
 
-	if err == nil {
-		err = w.Flush()
+	if err := w.Flush(); err != nil {
+		return extent, err
 	}
-	if err == nil {
-		err = f.Sync()
-	}
-	if err != nil {
+	if err := f.Sync(); err != nil {
 		return extent, err
 	}
 	return extent, commitFile(f, path)
@@ -75,8 +72,11 @@ func scanCopy(path, name string, each func(stream.Record) error) (savedAt time.T
 	}
 	info, counts, err := scanLines(f,
 		lineHandler{onPartBegin: checkName, onRecord: func(_ string, r stream.Record) error { return each(r) }})
-	if err == nil && len(counts) != 1 {
-		err = bus.E(bus.Invalid, "file %s is not a copy of a stream", path)
+	if err != nil {
+		return info.at, err
 	}
-	return info.at, err
+	if len(counts) != 1 {
+		return info.at, bus.E(bus.Invalid, "file %s is not a copy of a stream", path)
+	}
+	return info.at, nil
 }

@@ -142,26 +142,7 @@ func writeLines(w io.Writer, info snapshotInfo, sources []partSource) ([]PartCou
 
 	counts := []PartCount{}
 	for _, source := range sources {
-		created := source.created.UTC()
-		if err := encoder.Encode(backupLine{Part: source.name, Stream: source.stream, At: &created}); err != nil {
-			return nil, err
-		}
-
-		records := 0
-		extent, err := source.forEachRecord(func(r stream.Record) error {
-			records++
-			storedAt := r.At.UTC()
-			return encoder.Encode(backupLine{
-				Key: r.Key, Revision: r.Revision, At: &storedAt, Data: r.Value,
-				Deleted: r.Value == nil, Header: r.Header,
-			})
-		})
-
-		if err == nil {
-			err = encoder.Encode(backupLine{
-				End: source.name, Count: &records, FirstSeq: extent.FirstSeq, LastSeq: extent.LastSeq, Skipped: extent.Skipped,
-			})
-		}
+		records, err := writePart(encoder, source)
 		if err != nil {
 			return nil, err
 		}
@@ -171,6 +152,30 @@ func writeLines(w io.Writer, info snapshotInfo, sources []partSource) ([]PartCou
 	// The last line has the number of parts.
 	parts := len(sources)
 	return counts, encoder.Encode(backupLine{End: "snapshot", Count: &parts})
+}
+
+// writePart writes one part: a line that begins it, a line for each record, and a line that ends it.
+func writePart(encoder *json.Encoder, source partSource) (records int, err error) {
+	created := source.created.UTC()
+	if err := encoder.Encode(backupLine{Part: source.name, Stream: source.stream, At: &created}); err != nil {
+		return 0, err
+	}
+
+	extent, err := source.forEachRecord(func(r stream.Record) error {
+		records++
+		storedAt := r.At.UTC()
+		return encoder.Encode(backupLine{
+			Key: r.Key, Revision: r.Revision, At: &storedAt, Data: r.Value,
+			Deleted: r.Value == nil, Header: r.Header,
+		})
+	})
+	if err != nil {
+		return 0, err
+	}
+
+	return records, encoder.Encode(backupLine{
+		End: source.name, Count: &records, FirstSeq: extent.FirstSeq, LastSeq: extent.LastSeq, Skipped: extent.Skipped,
+	})
 }
 
 // PartCount is the number of records in one part of a backup.
@@ -201,10 +206,10 @@ func (to Target) write(
 	hash := sha256.New()
 	out := bufio.NewWriterSize(io.MultiWriter(w, hash), 64<<10)
 	headJSON, err := json.Marshal(head)
-	if err == nil {
-		_, err = out.WriteString(magic + string(headJSON) + "\n")
-	}
 	if err != nil {
+		return nil, head, err
+	}
+	if _, err := out.WriteString(magic + string(headJSON) + "\n"); err != nil {
 		return nil, head, err
 	}
 
@@ -212,13 +217,14 @@ func (to Target) write(
 	if err != nil {
 		return nil, head, bus.E(bus.Invalid, "cannot encrypt the backup to the given age recipients: %w", err)
 	}
-	if counts, err = writeLines(encrypted, info, sources); err == nil {
-		err = encrypted.Close()
-	}
-	if err == nil {
-		err = out.Flush()
-	}
+	counts, err = writeLines(encrypted, info, sources)
 	if err != nil {
+		return nil, head, err
+	}
+	if err := encrypted.Close(); err != nil {
+		return nil, head, err
+	}
+	if err := out.Flush(); err != nil {
 		return nil, head, err
 	}
 
@@ -236,22 +242,22 @@ func (to Target) write(
 func (to Target) saveToFile(
 	info snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
 ) ([]PartCount, *File, error) {
-	path := to.Path
 	dir := filepath.Dir(to.Path)
-	f, err := localfile.NewPendingFile(path, 0o600)
+	writeError := func(err error) error { return fmt.Errorf("cannot write backup file %s: %w", to.Path, err) }
+	f, err := localfile.NewPendingFile(to.Path, 0o600)
 	if err != nil {
-		return nil, nil, fmt.Errorf("cannot write backup file %s: %w", path, err)
+		return nil, nil, writeError(err)
 	}
 	defer f.Cleanup()
 
 	w := &diskReserveWriter{Writer: f, diskSpace: func() (free, size uint64, err error) { return localfile.DiskSpace(dir) }}
 	w.leavesTenthFree = to.LeavesTenthFree
 	counts, head, err := to.write(w, info, sources, recipients, signer)
-	if err == nil {
-		err = f.Sync()
-	}
 	if err != nil {
-		return nil, nil, fmt.Errorf("cannot write backup file %s: %w", path, err)
+		return nil, nil, writeError(err)
+	}
+	if err := f.Sync(); err != nil {
+		return nil, nil, writeError(err)
 	}
 
 	// Read the file back and check its signature.
@@ -504,85 +510,98 @@ func (f *File) decode(ctx context.Context, identities []age.Identity) (*decodedB
 }
 
 // readLines parses and validates a backup's decrypted payload. It returns an error if the payload's final line is
-// missing. The payload consists of parts, each of which is handled by its kind:
+// missing.
+func readLines(r io.Reader) (*decodedBackup, error) {
+	l := &payloadLoader{
+		decoded: &decodedBackup{snap: &rescue.Snapshot{}},
+		rooms:   roomValidator{byRoom: map[bus.RoomID]*RoomContents{}},
+	}
+	info, counts, err := scanLines(r, lineHandler{position: &l.line, onPartBegin: l.beginPart, onRecord: l.addRecord, onPartEnd: l.endPart})
+
+	decoded := l.decoded
+	decoded.snap.At = info.at
+	decoded.snap.Level = info.level
+	decoded.counts = counts
+	decoded.rooms = l.rooms.rooms()
+	decoded.accounts = l.accounts.accounts
+	return decoded, err
+}
+
+// isSnapshotPart reports whether the named part holds control-plane records.
+func isSnapshotPart(name string) bool {
+	switch name {
+	case rescue.PartUsers, rescue.PartRooms, rescue.PartMembers, rescue.PartHandles, rescue.PartRoomKeys, rescue.PartAudit:
+		return true
+	}
+	return false
+}
+
+// payloadLoader handles each part of a backup's payload by its kind:
 //
 //   - Control-plane records, cursors and configuration files are kept in memory.
 //   - Application accounts are validated and summarized by accounts.
 //   - The audit log is only located.
 //   - Rooms are validated and summarized by rooms, which ignores parts of any other kind.
-func readLines(r io.Reader) (*decodedBackup, error) {
-	isSnapshotPart := map[string]bool{
-		rescue.PartUsers: true, rescue.PartRooms: true, rescue.PartMembers: true, rescue.PartHandles: true, rescue.PartRoomKeys: true, rescue.PartAudit: true,
+type payloadLoader struct {
+	decoded       *decodedBackup
+	rooms         roomValidator
+	accounts      accountValidator
+	line          span // scanLines keeps this at the current line's offsets
+	bytesInMemory int64
+}
+
+func (l *payloadLoader) beginPart(p rescue.Part) error {
+	switch {
+	case IsAccountPart(p.Name):
+		return l.accounts.beginPart(p.Name)
+	case isSnapshotPart(p.Name):
+		p.Records = []stream.Record{}
+		l.decoded.snap.Parts = append(l.decoded.snap.Parts, p)
+		return nil
+	case p.Name == appliedPart: // the configuration files from which the cluster was installed
+		l.decoded.applied = map[string][]byte{}
 	}
-	decoded := &decodedBackup{snap: &rescue.Snapshot{}}
-	bytesInMemory := int64(0)
-	rooms := roomValidator{byRoom: map[bus.RoomID]*RoomContents{}}
-	var accounts accountValidator
-	var line span // scanLines keeps this at the current line's offsets
+	return l.rooms.beginPart(p.Name) // does nothing for a part that isn't a room's
+}
 
-	info, counts, err := scanLines(r, lineHandler{
-		position: &line,
-		onPartBegin: func(p rescue.Part) error {
-			if IsAccountPart(p.Name) {
-				return accounts.beginPart(p.Name)
-			}
-			if p.Name == appliedPart { // the configuration files from which the cluster was installed
-				decoded.applied = map[string][]byte{}
-			}
-			if isSnapshotPart[p.Name] {
-				p.Records = []stream.Record{}
-				decoded.snap.Parts = append(decoded.snap.Parts, p)
-				return nil
-			}
+func (l *payloadLoader) addRecord(part string, r stream.Record) error {
+	switch {
+	case IsAccountPart(part):
+		return l.accounts.addRecord(r, l.line)
+	case isLogPart(part):
+		l.decoded.addLogLine(part, l.line)
+		return nil
+	case isSnapshotPart(part), isCursorPart(part), part == appliedPart:
+		return l.keepRecord(part, r)
+	}
+	return l.rooms.addRecord(r)
+}
 
-			// For a part that isn't a room's, this does nothing.
-			return rooms.beginPart(p.Name)
-		},
-		onRecord: func(part string, r stream.Record) error {
-			if IsAccountPart(part) {
-				return accounts.addRecord(r, line)
-			}
-			if isLogPart(part) {
-				decoded.addLogLine(part, line)
-				return nil
-			}
-			if !isSnapshotPart[part] && !isCursorPart(part) && part != appliedPart {
-				return rooms.addRecord(r)
-			}
+// keepRecord stores a control-plane record, a cursor or a configuration file in l.decoded, up to maxSnapshotBytes in all.
+func (l *payloadLoader) keepRecord(part string, r stream.Record) error {
+	l.bytesInMemory += int64(len(r.Key) + len(r.Value))
+	if l.bytesInMemory > maxSnapshotBytes {
+		return fmt.Errorf("the backup is too large to read: its records exceed %d MiB", maxSnapshotBytes>>20)
+	}
 
-			// The remaining kinds of record are kept in memory.
-			bytesInMemory += int64(len(r.Key) + len(r.Value))
-			if bytesInMemory > maxSnapshotBytes {
-				return fmt.Errorf("the backup is too large to read: its records exceed %d MiB", maxSnapshotBytes>>20)
-			}
-			if part == appliedPart {
-				decoded.applied[r.Key] = bytes.Clone(r.Value)
-				return nil
-			}
-			if isCursorPart(part) {
-				return decoded.cursors.add(part, r)
-			}
-			p := &decoded.snap.Parts[len(decoded.snap.Parts)-1]
-			p.Records = append(p.Records, r)
-			return nil
-		},
-		onPartEnd: func(part string, e stream.Extent) error {
-			if isSnapshotPart[part] {
-				return nil
-			}
-			if IsRoomPart(part) {
-				decoded.roomsEnd = line.end
-			}
+	switch {
+	case part == appliedPart:
+		l.decoded.applied[r.Key] = bytes.Clone(r.Value)
+	case isCursorPart(part):
+		return l.decoded.cursors.add(part, r)
+	default:
+		current := &l.decoded.snap.Parts[len(l.decoded.snap.Parts)-1]
+		current.Records = append(current.Records, r)
+	}
+	return nil
+}
 
-			// This too does nothing unless a room's part is open.
-			return rooms.endPart(e)
-		},
-	})
-
-	decoded.snap.At = info.at
-	decoded.snap.Level = info.level
-	decoded.counts = counts
-	decoded.rooms = rooms.rooms()
-	decoded.accounts = accounts.accounts
-	return decoded, err
+func (l *payloadLoader) endPart(part string, e stream.Extent) error {
+	if isSnapshotPart(part) {
+		return nil
+	}
+	if IsRoomPart(part) {
+		l.decoded.roomsEnd = l.line.end
+	}
+	return l.rooms.endPart(e) // does nothing unless a room's part is open
 }

@@ -32,7 +32,8 @@ func (r *Restorable) KnownTokens(o Options, now time.Time, current ...access.Sta
 	for _, t := range r.LoginTokens(o.Revoked, now) {
 		// Reviving all tokens leaves out those that the users in o.Revoked know.
 		t.Revived = slices.Contains(o.ReviveTokens.IDs, t.ID) || (o.ReviveTokens.All && knownToRevoked[t.ID] == "")
-		if t.KnownTo = cmp.Or(knownToRevoked[t.ID], knownToInactive[t.ID]); t.Revived && t.KnownTo != "" {
+		t.KnownTo = cmp.Or(knownToRevoked[t.ID], knownToInactive[t.ID])
+		if t.Revived && t.KnownTo != "" {
 			known = append(known, t)
 		}
 	}

@@ -21,44 +21,9 @@ func withChosenTokens(saved rescue.Copy, choice *rescue.TokenChoice, now time.Ti
 		revive = *choice
 	}
 
-	// disableTokens returns r with the tokens that weren't chosen disabled, along with the tokens that r has.
-	disableTokens := func(r stream.Record) (stream.Record, []rescue.RestoredToken) {
-		key, isUserRecord := strings.CutPrefix(r.Key, stream.Subject(stream.Users, ""))
-		if !isUserRecord {
-			return r, nil
-		}
-		user, tokens := rescue.WithholdTokens(stream.Record{Key: key, Revision: r.Revision, At: r.At, Value: r.Value}, revive, now)
-		r.Value = user.Value
-		return r, tokens
-	}
-
-	// List the tokens in each user's newest record. Later records overwrite earlier ones in byUser.
-	byUser := map[string][]rescue.RestoredToken{}
-	users := access.NewTable(access.Keep{})
-	err := saved(func(r stream.Record) error {
-		if key, isUserRecord := strings.CutPrefix(r.Key, stream.Subject(stream.Users, "")); isUserRecord {
-			users.Put(stream.Record{Key: key, Revision: r.Revision, At: r.At, Value: r.Value})
-		}
-		_, byUser[r.Key] = disableTokens(r)
-		if byUser[r.Key] == nil {
-			delete(byUser, r.Key)
-		}
-		return nil
-	})
+	tokens, err := listCopiedTokens(saved, revive, now)
 	if err != nil {
 		return nil, nil, err
-	}
-	var tokens []rescue.RestoredToken
-	for _, user := range slices.Sorted(maps.Keys(byUser)) {
-		tokens = append(tokens, byUser[user]...)
-	}
-
-	// Mark the chosen tokens that are known to someone who has left, as far as the copy shows.
-	knownTo := whoKnowsTokens(users.At(now, stream.NewestLevel), func(p access.Person) bool { return !p.ActiveAt(now) })
-	for i, t := range tokens {
-		if t.Revived {
-			tokens[i].KnownTo = knownTo[t.ID]
-		}
 	}
 
 	// Check the choice against those tokens.
@@ -76,8 +41,45 @@ func withChosenTokens(saved rescue.Copy, choice *rescue.TokenChoice, now time.Ti
 
 	return func(each func(stream.Record) error) error {
 		return saved(func(r stream.Record) error {
-			r, _ = disableTokens(r)
+			if user, isUser := asUserRecord(r); isUser {
+				user, _ = rescue.WithholdTokens(user, revive, now)
+				r.Value = user.Value
+			}
 			return each(r)
 		})
 	}, tokens, nil
+}
+
+// asUserRecord converts a message of the users stream to a record of the bucket, whose key lacks the subject's prefix.
+func asUserRecord(r stream.Record) (user stream.Record, isUser bool) {
+	key, isUser := strings.CutPrefix(r.Key, stream.Subject(stream.Users, ""))
+	return stream.Record{Key: key, Revision: r.Revision, At: r.At, Value: r.Value}, isUser
+}
+
+// listCopiedTokens returns the login tokens in each user's newest record in a copy of the users stream. It marks those
+// that revive selects, and says if such a token is known to someone who has left, as far as the copy shows.
+func listCopiedTokens(saved rescue.Copy, revive rescue.TokenChoice, now time.Time) (tokens []rescue.RestoredToken, err error) {
+	byUser := map[string][]rescue.RestoredToken{} // later records overwrite earlier ones
+	users := access.NewTable(access.Keep{})
+	err = saved(func(r stream.Record) error {
+		if user, isUser := asUserRecord(r); isUser {
+			users.Put(user)
+			_, byUser[user.Key] = rescue.WithholdTokens(user, revive, now)
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	for _, user := range slices.Sorted(maps.Keys(byUser)) {
+		tokens = append(tokens, byUser[user]...)
+	}
+
+	knownTo := whoKnowsTokens(users.At(now, stream.NewestLevel), func(p access.Person) bool { return !p.ActiveAt(now) })
+	for i, t := range tokens {
+		if t.Revived {
+			tokens[i].KnownTo = knownTo[t.ID]
+		}
+	}
+	return tokens, nil
 }

@@ -76,42 +76,47 @@ func (r *Restorable) RestoreRoom(
 
 	// With nothing to write, only the consumers' positions remain. restore honors a dry run.
 	if o.DryRun || (!hasWrites && !room.Purged) {
-		return out, cursors.restore(ctx, &out)
+		err := cursors.restore(ctx, &out)
+		return out, err
 	}
 
-	detail := fmt.Sprintf("backup of %s sha256 %s", r.CreatedAt.UTC().Format(time.RFC3339), r.Digest)
-
-	// Write it, within one audited operation. Each step runs only if the previous ones have succeeded. An ordinary room
-	// needs two: its contents, and its consumers' positions. The others are for a purged room.
-	_, err = live.Record(ctx, "cluster.restore", bus.AuditEntry{Room: id, Detail: detail}, func() (c bus.Change, err error) {
-		// Mark the room as being restored, so that its new contents aren't purged again.
-		if room.Purged {
-			_, err = change.BeginUnpurge(ctx, live.Store, id)
+	write := contents.write
+	if room.Purged {
+		write = func(ctx context.Context) error { return contents.writePurgedRoom(ctx, room) }
+	}
+	_, err = live.Record(ctx, "cluster.restore", bus.AuditEntry{Room: id, Detail: r.describeForAudit()}, func() (bus.Change, error) {
+		if err := write(ctx); err != nil {
+			return bus.Change{}, err
 		}
-		if err == nil {
-			err = contents.write(ctx)
-		}
-
-		// Bring back its keys, and make sure that it has a stream.
-		if err == nil && room.Purged {
-			err = r.restoreRoomKeys(ctx, live.Store, id)
-		}
-		if err == nil && room.Purged && room.Durable { // the backup may have no messages
-			err = contents.ensureStream(ctx, room)
-		}
-
-		// Make it readable again.
-		if err == nil && room.Purged {
-			_, err = change.FinishUnpurge(ctx, live.Store, id)
-		}
-		if err == nil {
-			err = cursors.restore(ctx, &out)
-		}
+		err := cursors.restore(ctx, &out)
 		return bus.Change{Verified: err == nil}, err
 	})
 
 	out.ElapsedMS = time.Since(started).Milliseconds()
 	return out, err
+}
+
+// writePurgedRoom gives r.onlyRoom, which was purged, its contents and keys back, and makes it readable again.
+func (r *contentRestorer) writePurgedRoom(ctx context.Context, room bus.Room) error {
+	// Mark the room as being restored, so that its new contents aren't purged again.
+	if _, err := change.BeginUnpurge(ctx, r.live.Store, r.onlyRoom); err != nil {
+		return err
+	}
+
+	if err := r.write(ctx); err != nil {
+		return err
+	}
+	if err := r.backup.restoreRoomKeys(ctx, r.live.Store, r.onlyRoom); err != nil {
+		return err
+	}
+	if room.Durable { // the backup may have no messages
+		if err := r.ensureStream(ctx, room); err != nil {
+			return err
+		}
+	}
+
+	_, err := change.FinishUnpurge(ctx, r.live.Store, r.onlyRoom)
+	return err
 }
 
 // SkippedRoomError returns a bus.Conflict error if a room's messages were skipped. Use it when the user asked for that
@@ -227,14 +232,15 @@ func (e *roomExtractor) openFile(name string) error {
 	}
 
 	path := filepath.Join(e.dir, name)
-	err := os.MkdirAll(filepath.Dir(path), 0o700)
-	if err == nil {
-		e.f, err = os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return fmt.Errorf("cannot write an extracted file: %w", err)
 	}
+	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return fmt.Errorf("cannot write an extracted file: %w", err)
 	}
 
+	e.f = f
 	e.name = name
 	e.w = bufio.NewWriterSize(e.f, 64<<10)
 	return nil
@@ -258,10 +264,10 @@ func (e *roomExtractor) writeRecord(part string, r stream.Record) error {
 
 	case messagesPartPrefix + string(e.room):
 		m, err := e.convertMessage(r)
-		if err == nil {
-			err = e.openFile("messages.jsonl")
-		}
 		if err != nil {
+			return err
+		}
+		if err := e.openFile("messages.jsonl"); err != nil {
 			return err
 		}
 

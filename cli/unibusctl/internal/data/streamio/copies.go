@@ -52,10 +52,10 @@ func (w *Writer) pollLeaderUntil(ctx context.Context, check func(jsapi.StreamInf
 		}
 
 		// The followers are making progress if their lag has shrunk, and they haven't reached the last uploaded message
-		// (w.LastSeq) yet. Their position is taken as the leader's last sequence minus the lag, with min stopping it at
-		// zero. Catching up with newer messages doesn't count.
+		// yet. Catching up with newer messages doesn't count.
 		totalLag := sumLags(info)
-		if totalLag < lastLag && info.State.LastSeq-min(totalLag, info.State.LastSeq) < w.LastSeq {
+		followersAt := info.State.LastSeq - min(totalLag, info.State.LastSeq)
+		if totalLag < lastLag && followersAt < w.LastSeq {
 			// Restart the timer of stallCtx, and log a progress line if one is due.
 			longwork.Report(stallCtx, func() string {
 				return fmt.Sprintf("stream %s: its other replicas have %s left to copy", w.name(), wording.Pluralize(totalLag, "message"))

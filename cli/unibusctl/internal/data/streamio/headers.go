@@ -31,7 +31,8 @@ func sourceWords(header []byte) (words []string, seq uint64) {
 	}
 
 	value, _, _ := bytes.Cut(rest, []byte("\r\n"))
-	if words = strings.Split(string(value), " "); len(words) < 2 {
+	words = strings.Split(string(value), " ")
+	if len(words) < 2 {
 		return nil, 0
 	}
 	seq, err := strconv.ParseUint(words[1], 10, 64)
