@@ -41,14 +41,16 @@ type Declaration struct {
 // no backups are scheduled.
 func ReadDeclaration(path string) (*Declaration, error) {
 	info, err := os.Stat(path)
-	if errors.Is(err, fs.ErrNotExist) || (err == nil && info.Size() == 0) {
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil, nil
+	case err != nil:
+		return nil, fmt.Errorf("read the backup schedule: %w", err)
+	case info.Size() == 0:
 		return nil, nil
 	}
 
-	var data []byte
-	if err == nil {
-		data, err = os.ReadFile(path)
-	}
+	data, err := os.ReadFile(path)
 	if err != nil {
 		return nil, fmt.Errorf("read the backup schedule: %w", err)
 	}

@@ -45,19 +45,10 @@ func Newer(a, b *bus.BackupInfo, now time.Time) (newer *bus.BackupInfo) {
 // schedule is nil if the inventory schedules none. stateLag is how long the oldest change to users, rooms or members
 // has been waiting to be backed up off-site.
 func Judge(schedule *Declaration, record Record, stateLag time.Duration, now time.Time) bus.BackupStatus {
-	// Find the newest backup: made by hand (Created), copied off-site, or made by a node. Newer with nil just drops a
-	// backup that is dated in the future.
 	status := bus.BackupStatus{
-		Newest:   Newer(record.Created, record.Offsite, now),
-		Offsite:  Newer(record.Offsite, nil, now),
+		Newest:   newestBackup(schedule, record, now),
+		Offsite:  Newer(record.Offsite, nil, now), // drops a backup that is dated in the future
 		Problems: []bus.BackupProblem{},
-	}
-
-	for node, report := range record.Nodes {
-		// A node that isn't in the schedule may be gone, along with its backup files.
-		if schedule == nil || slices.Contains(schedule.Nodes, node) {
-			status.Newest = Newer(status.Newest, report.Newest, now)
-		}
 	}
 
 	hint := backupGuideHint
@@ -108,6 +99,19 @@ func Judge(schedule *Declaration, record Record, stateLag time.Duration, now tim
 		addProblem(StateLate, "a change of access has not left the site for over five minutes")
 	}
 	return status
+}
+
+// newestBackup returns the newest backup that was made by hand, copied off-site or made by a node, or nil if there is
+// none. schedule may be nil.
+func newestBackup(schedule *Declaration, record Record, now time.Time) *bus.BackupInfo {
+	newest := Newer(record.Created, record.Offsite, now)
+	for node, report := range record.Nodes {
+		// A node that isn't in the schedule may be gone, along with its backup files.
+		if schedule == nil || slices.Contains(schedule.Nodes, node) {
+			newest = Newer(newest, report.Newest, now)
+		}
+	}
+	return newest
 }
 
 // HasProblem reports whether s has a problem of this kind.

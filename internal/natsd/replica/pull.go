@@ -113,7 +113,8 @@ func (p *puller) startSource(ctx context.Context) *replicaSource {
 	var batch []stream.Message
 	src.next = func() (stream.Message, error, bool) {
 		if len(batch) == 0 {
-			if batch = <-batches; batch == nil { // the channel is closed
+			batch = <-batches
+			if batch == nil { // the channel is closed
 				return stream.Message{}, finalErr, true
 			}
 		}
@@ -200,9 +201,10 @@ func (p *puller) pull(ctx context.Context, maxMessages, maxBytes int) (batch []s
 	defer func() { _ = sub.Unsubscribe() }()
 
 	err = stream.RetryWithoutResponders(ctx, func() (err error) {
-		if err = p.nc.PublishRequest(p.subject("MSG.NEXT"), sub.Subject, request); err == nil {
-			batch, err = p.receiveBatch(ctx, inbox, maxMessages, maxBytes)
+		if err := p.nc.PublishRequest(p.subject("MSG.NEXT"), sub.Subject, request); err != nil {
+			return err
 		}
+		batch, err = p.receiveBatch(ctx, inbox, maxMessages, maxBytes)
 		return err
 	})
 	return batch, err
@@ -287,7 +289,8 @@ func (p *puller) toMessage(msg *nats.Msg) (stream.Message, error) {
 	if err != nil {
 		return stream.Message{}, fmt.Errorf("%w: %w", stream.ErrForeign, err)
 	}
-	if p.consumerSeq++; metadata.Sequence.Consumer != p.consumerSeq {
+	p.consumerSeq++
+	if metadata.Sequence.Consumer != p.consumerSeq {
 		return stream.Message{}, fmt.Errorf("gap before consumer sequence %d, want %d", metadata.Sequence.Consumer, p.consumerSeq)
 	}
 

@@ -286,17 +286,17 @@ func Last(ctx context.Context, nc *nats.Conn, name, filter string) (*stream.Mess
 
 	// Ask the leader whether it counts any message on these subjects. If not, there is none.
 	info, err := s.Info(ctx, jetstream.WithSubjectFilter(filter))
-	if err != nil || len(info.State.Subjects) == 0 {
-		if err != nil {
-			err = unavailable(err)
-		}
-		return nil, err
+	if err != nil {
+		return nil, unavailable(err)
+	}
+	if len(info.State.Subjects) == 0 {
+		return nil, nil
 	}
 
 	var last *stream.Message
 	err = ReadLastPerSubject(ctx, nc, name, filter, func(m stream.Message) error { last = &m; return nil })
 	if err == nil && last == nil {
-		err = unavailable(errors.New("the leader counts a message that no node can read"))
+		return nil, unavailable(errors.New("the leader counts a message that no node can read"))
 	}
 	return last, err
 }
@@ -367,43 +367,13 @@ func (r *replicaReader) loadStreamInfo(ctx context.Context) error {
 		return nil
 	}
 
-	js := stream.JetStream(r.nc)
 	for deadline := time.Now().Add(stallTimeout); ; {
-		attemptCtx, cancel := context.WithTimeout(ctx, stream.APITimeout)
-		s, err := stream.Find(attemptCtx, js, r.name)
-		cancel()
+		err := r.loadStreamInfoOnce(ctx)
+		if err == nil {
+			return nil
+		}
 		if errors.Is(err, jetstream.ErrStreamNotFound) {
 			return bus.E(bus.NotFound, "stream %s does not exist: %w", r.name, err)
-		}
-
-		if err == nil {
-			info := s.CachedInfo()
-			r.nodes = nil
-			r.offline = nil
-			r.lastSeq = info.State.LastSeq
-			r.skippedSeqs = stream.Skipped(info.Config)
-			r.startedAt = info.TimeStamp
-			r.localStartedAt = time.Now()
-			r.maxAge = info.Config.MaxAge
-			r.consumerLimits = info.Config.ConsumerLimits
-
-			if cluster := info.Cluster; cluster != nil && cluster.Leader != "" {
-				r.lagging = laggingNodes(cluster)
-				r.nodes = []string{cluster.Leader}
-				hasCurrentFollower := len(cluster.Replicas) == 0 // a stream with one replica needs none
-				for _, p := range cluster.Replicas {
-					hasCurrentFollower = hasCurrentFollower || (p.Current && !p.Offline)
-					if p.Offline {
-						r.offline = append(r.offline, p.Name)
-					} else {
-						r.nodes = append(r.nodes, p.Name)
-					}
-				}
-				if hasCurrentFollower {
-					return nil
-				}
-			}
-			err = errors.New("its leader reaches no other replica")
 		}
 
 		if time.Now().After(deadline) || r.nc.IsClosed() {
@@ -413,6 +383,48 @@ func (r *replicaReader) loadStreamInfo(ctx context.Context) error {
 			return r.unavailableError(fmt.Errorf("%w: %w", err, ctxErr))
 		}
 	}
+}
+
+// loadStreamInfoOnce stores the leader's description of the stream in r. It fails if the leader is isolated.
+func (r *replicaReader) loadStreamInfoOnce(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, stream.APITimeout)
+	defer cancel()
+	s, err := stream.Find(ctx, stream.JetStream(r.nc), r.name)
+	if err != nil {
+		return err
+	}
+
+	info := s.CachedInfo()
+	r.nodes = nil
+	r.offline = nil
+	r.lastSeq = info.State.LastSeq
+	r.skippedSeqs = stream.Skipped(info.Config)
+	r.startedAt = info.TimeStamp
+	r.localStartedAt = time.Now()
+	r.maxAge = info.Config.MaxAge
+	r.consumerLimits = info.Config.ConsumerLimits
+
+	errIsolated := errors.New("its leader reaches no other replica")
+	cluster := info.Cluster
+	if cluster == nil || cluster.Leader == "" {
+		return errIsolated
+	}
+
+	r.lagging = laggingNodes(cluster)
+	r.nodes = []string{cluster.Leader}
+	for _, p := range cluster.Replicas {
+		if p.Offline {
+			r.offline = append(r.offline, p.Name)
+		} else {
+			r.nodes = append(r.nodes, p.Name)
+		}
+	}
+
+	isCurrent := func(p *jetstream.PeerInfo) bool { return p.Current && !p.Offline }
+	if len(cluster.Replicas) > 0 && !slices.ContainsFunc(cluster.Replicas, isCurrent) { // a stream with one replica needs no follower
+		return errIsolated
+	}
+	return nil
 }
 
 // advanceSource makes sure that src, the reader of one replica, is ready for the next step of a merge. Afterwards
@@ -573,20 +585,7 @@ func (r *replicaReader) markSkipped(nodes []string) {
 // attempts to get the third back.
 func (r *replicaReader) nextSeq(ctx context.Context, from, to uint64) (uint64, error) {
 	for {
-		// Look at the next message of each open replica. One that fails is removed from r.sources.
-		lowest := uint64(0)
-		replicaErr := error(nil)
-		for _, node := range r.nodes {
-			if r.sources[node] == nil {
-				continue
-			}
-			if src, err := r.peekOrDrop(ctx, node, from, to); err != nil {
-				replicaErr = err
-			} else if src.hasHead && (lowest == 0 || src.head.Sequence < lowest) {
-				lowest = src.head.Sequence
-			}
-		}
-
+		lowest, replicaErr := r.peekAll(ctx, from, to)
 		switch {
 		case replicaErr == nil:
 			return lowest, nil
@@ -599,7 +598,8 @@ func (r *replicaReader) nextSeq(ctx context.Context, from, to uint64) (uint64, e
 			return 0, r.unavailableError(fmt.Errorf("no progress at sequence %d: %w", from, replicaErr))
 		// Reopen the dropped replicas if too few remain, or if all are wanted and there are attempts left.
 		case len(r.sources) < 2, r.compareAll && r.reopenAttempts < maxSuccessiveRetries:
-			if r.reopenAttempts++; r.reopenAttempts == 1 {
+			r.reopenAttempts++
+			if r.reopenAttempts == 1 {
 				r.firstReopenedAt = time.Now()
 			}
 			if err := r.openSources(ctx, from); err != nil {
@@ -608,6 +608,25 @@ func (r *replicaReader) nextSeq(ctx context.Context, from, to uint64) (uint64, e
 		}
 		// Look again. If no case applied, the read goes on with the two remaining replicas.
 	}
+}
+
+// peekAll looks at the next message of each open replica, and returns the lowest sequence number among them, or 0 if
+// there is none. It removes the replicas that fail from r.sources, and returns the last such error.
+func (r *replicaReader) peekAll(ctx context.Context, from, to uint64) (lowest uint64, lastErr error) {
+	for _, node := range r.nodes {
+		if r.sources[node] == nil {
+			continue
+		}
+		src, err := r.peekOrDrop(ctx, node, from, to)
+		if err != nil {
+			lastErr = err
+			continue
+		}
+		if src.hasHead && (lowest == 0 || src.head.Sequence < lowest) {
+			lowest = src.head.Sequence
+		}
+	}
+	return lowest, lastErr
 }
 
 // peekOrDrop loads the next message of a node's open replica, up to sequence to, and returns that replica. If its push
@@ -644,7 +663,8 @@ func (r *replicaReader) addGapBefore(seq uint64) {
 func (r *replicaReader) countMessage(m stream.Message) {
 	r.addGapBefore(m.Sequence)
 	r.hasSeenUnexpired = r.hasSeenUnexpired || !r.isPastRetention(m)
-	if r.messages++; r.messages == 1 {
+	r.messages++
+	if r.messages == 1 {
 		r.firstSeq = m.Sequence
 	}
 	r.newestSeq = max(r.newestSeq, m.Sequence)

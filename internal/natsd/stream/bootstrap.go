@@ -77,12 +77,13 @@ func bootstrapOnce(ctx context.Context, js jetstream.JetStream, lookupTimeout ti
 			return err
 		}
 		current, err := Ensure(ctx, js, want, lookupTimeout)
-		if err == nil {
-			// Check uses the level that the stream itself has, because an operator may be raising the cluster's level
-			// right now.
-			err = Check(current)
-		}
 		if err != nil {
+			return err
+		}
+
+		// Check uses the level that the stream itself has, because an operator may be raising the cluster's level
+		// right now.
+		if err := Check(current); err != nil {
 			return err
 		}
 	}

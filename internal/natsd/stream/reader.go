@@ -224,46 +224,48 @@ func (r *Reader) Messages(ctx context.Context) iter.Seq2[Message, error] {
 		stop := context.AfterFunc(ctx, func() { _ = r.sub.Unsubscribe() }) // cheaper than a context for each message
 		defer stop()
 
-		for lastMessageAt := time.Now(); ; {
-			// With EndsWithWindow, the server stops after its first flow control window. End once that window has been
-			// read.
-			if r.isWindowFull && r.Buffered() == 0 {
-				yield(Message{}, ErrWindowEnded)
+		for {
+			m, err := r.nextMessage(ctx)
+			if !yield(m, err) || err != nil {
 				return
 			}
+		}
+	}
+}
 
-			msg, err := r.receive(ctx)
-			switch {
-			case ctx.Err() != nil:
-				err = context.Cause(ctx)
-			case errors.Is(err, nats.ErrSlowConsumer):
-				err = fmt.Errorf("messages arrived faster than this process read them: %w", err)
-			case err != nil:
-				err = fmt.Errorf("no message and no heartbeat for %s: %w", r.Silence, err)
-			}
-			if err != nil {
-				yield(Message{}, err)
-				return
-			}
+// nextMessage waits for the next stored message, and handles the heartbeats and flow control that arrive before it.
+func (r *Reader) nextMessage(ctx context.Context) (Message, error) {
+	waitingSince := time.Now()
+	for {
+		// With EndsWithWindow, the server stops after its first flow control window. End once that window has been read.
+		if r.isWindowFull && r.Buffered() == 0 {
+			return Message{}, ErrWindowEnded
+		}
 
-			// Handle heartbeats and flow control. A Status header alone doesn't identify them, because an application
-			// may set that header on a stored message.
-			isStored := strings.HasPrefix(msg.Reply, "$JS.ACK.")
-			if status := msg.Header.Get("Status"); status != "" && !isStored {
-				if err = r.handleControl(msg, status); err == nil && r.Idle != nil {
-					err = r.Idle(time.Since(lastMessageAt))
-				}
-				if err != nil {
-					yield(Message{}, err)
-					return
-				}
-				continue
-			}
+		msg, err := r.receive(ctx)
+		switch {
+		case ctx.Err() != nil:
+			return Message{}, context.Cause(ctx)
+		case errors.Is(err, nats.ErrSlowConsumer):
+			return Message{}, fmt.Errorf("messages arrived faster than this process read them: %w", err)
+		case err != nil:
+			return Message{}, fmt.Errorf("no message and no heartbeat for %s: %w", r.Silence, err)
+		}
 
-			if m, err := r.toMessage(msg); !yield(m, err) || err != nil {
-				return
+		// A Status header alone doesn't identify a control message, because an application may set that header on a
+		// stored message.
+		status := msg.Header.Get("Status")
+		if isStored := strings.HasPrefix(msg.Reply, "$JS.ACK."); status == "" || isStored {
+			return r.toMessage(msg)
+		}
+
+		if err := r.handleControl(msg, status); err != nil {
+			return Message{}, err
+		}
+		if r.Idle != nil {
+			if err := r.Idle(time.Since(waitingSince)); err != nil {
+				return Message{}, err
 			}
-			lastMessageAt = time.Now()
 		}
 	}
 }
@@ -301,7 +303,8 @@ func (r *Reader) toMessage(msg *nats.Msg) (Message, error) {
 	if err != nil {
 		return Message{}, fmt.Errorf("%w: %w", ErrForeign, err)
 	}
-	if r.consumerSeq++; md.Sequence.Consumer != r.consumerSeq {
+	r.consumerSeq++
+	if md.Sequence.Consumer != r.consumerSeq {
 		return Message{}, fmt.Errorf("gap before consumer sequence %d, want %d", md.Sequence.Consumer, r.consumerSeq)
 	}
 

@@ -54,7 +54,8 @@ func scanList(data []byte, begin, end byte, scanItem func(rest []byte) ([]byte, 
 
 	for {
 		var ok bool
-		if rest, ok = scanItem(rest); !ok {
+		rest, ok = scanItem(rest)
+		if !ok {
 			return false
 		}
 
@@ -98,7 +99,8 @@ func cutValue(data []byte) (value, rest []byte, ok bool) {
 			case '{', '[':
 				depth++
 			case '}', ']':
-				if depth--; depth == 0 {
+				depth--
+				if depth == 0 {
 					return data[:i+1], data[i+1:], true
 				}
 			}

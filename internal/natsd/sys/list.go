@@ -183,34 +183,40 @@ func parsePage(data []byte) (page connzPage, ok bool) {
 	ok = ForEachMember(data, func(key, value []byte) {
 		switch string(key) {
 		case "server":
-			ForEachMember(value, func(key, value []byte) {
-				switch string(key) {
-				case "id":
-					page.server = string(DecodeString(value))
-				case "name":
-					page.node = string(DecodeString(value))
-				case "time":
-					_ = page.time.UnmarshalJSON(value) // on error the time stays zero, so it can't confirm any clock
-				}
-			})
+			ForEachMember(value, page.setServerField)
 		case "data":
-			ForEachMember(value, func(key, value []byte) {
-				switch string(key) {
-				case "offset":
-					page.offset, _ = strconv.Atoi(string(value))
-				case "connections":
-					forEachElement(value, func(value []byte) {
-						conn := Connection{rawJSON: value}
-						ForEachMember(value, func(key, value []byte) { conn.setField(key, value) })
-						page.rows = append(page.rows, conn)
-					})
-				}
-			})
+			ForEachMember(value, page.setDataField)
 		case "error":
 			page.errText = string(value)
 		}
 	})
 	return page, ok && page.server != ""
+}
+
+// setServerField stores one member of the response's description of its server. value is raw JSON.
+func (p *connzPage) setServerField(key, value []byte) {
+	switch string(key) {
+	case "id":
+		p.server = string(DecodeString(value))
+	case "name":
+		p.node = string(DecodeString(value))
+	case "time":
+		_ = p.time.UnmarshalJSON(value) // on error the time stays zero, so it can't confirm any clock
+	}
+}
+
+// setDataField stores one member of the connection list itself. value is raw JSON.
+func (p *connzPage) setDataField(key, value []byte) {
+	switch string(key) {
+	case "offset":
+		p.offset, _ = strconv.Atoi(string(value))
+	case "connections":
+		forEachElement(value, func(row []byte) {
+			conn := Connection{rawJSON: row}
+			ForEachMember(row, conn.setField)
+			p.rows = append(p.rows, conn)
+		})
+	}
 }
 
 // Listing is one server's list of connections, assembled from pages sorted by connection ID. The list changes while it is
