@@ -3,6 +3,7 @@ package proxy
 import (
 	"slices"
 
+	"unibus.internal/internal/natsd/jsapi"
 	"unibus.internal/internal/natsd/natswire"
 )
 
@@ -55,7 +56,7 @@ func (r *linkReader) filterLine(line []byte) (forward []byte, payloadSize int, e
 // the size of the payload still to be forwarded.
 func (r *linkReader) filterResponse(line []byte, size int) (forward []byte, payloadSize int, err error) {
 	// Look for an error in the payload, without consuming it.
-	var apiErr *apiError
+	var apiErr *jsapi.Error
 	if size <= maxLineSize { // an error response is never larger
 		data, err := r.link.in.Peek(size)
 		if err != nil {

@@ -3,6 +3,8 @@ package proxy
 import (
 	"encoding/json"
 	"strconv"
+
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // This file keeps the replica count of an interest stream when an application updates it. nats-server creates a stream's new
@@ -72,8 +74,8 @@ func (u *interestUpdate) formatWith(fields jsonObject) []byte {
 
 // isGuessConfirmed reports whether the server objects only to a probe's move, so that the probe's replica count and
 // retention are the stream's.
-func isGuessConfirmed(probeErr *apiError) bool {
-	return probeErr.Code == codeNoPeers || probeErr.Code == codeMoving || probeErr.Code == codeReconfiguring
+func isGuessConfirmed(probeErr *jsapi.Error) bool {
+	return probeErr.ErrCode == codeNoPeers || probeErr.ErrCode == codeMoving || probeErr.ErrCode == codeReconfiguring
 }
 
 // next decides what the proxy sends after each response while it updates an interest stream. The update must keep the
@@ -83,7 +85,7 @@ func isGuessConfirmed(probeErr *apiError) bool {
 //
 // apiErr is the response's error. next returns another probe, or the real update, or nil to pass the response on to the
 // client. Unexpected errors are passed on too, so the stream is never updated with an unconfirmed count.
-func (u *interestUpdate) next(apiErr *apiError) []byte {
+func (u *interestUpdate) next(apiErr *jsapi.Error) []byte {
 	switch {
 	case apiErr == nil: // only the real update can succeed
 		if kept := u.guesses[0].replicas; kept < RaisedReplicas {
@@ -92,7 +94,7 @@ func (u *interestUpdate) next(apiErr *apiError) []byte {
 		}
 	case u.isRealUpdateSent: // the real update failed, so pass on its error
 	// The server refuses to move and rescale a stream at once. So the guess differs from the stream: try the next one.
-	case apiErr.Code == codeGuessDiffers && len(u.guesses) > 1:
+	case apiErr.ErrCode == codeGuessDiffers && len(u.guesses) > 1:
 		u.guesses = u.guesses[1:]
 		return u.probe()
 	case isGuessConfirmed(apiErr): // send the real update with that count

@@ -1,5 +1,7 @@
 package proxy
 
+import "unibus.internal/internal/natsd/jsapi"
+
 // This file decides what follows when the server rejects three replicas for a stream that the client declared with one.
 // The client's own request is sent only for a stream that already exists with one replica, so that its application keeps
 // working. In every other case, the client gets the server's error.
@@ -13,12 +15,12 @@ type raisedCreate struct {
 
 // next returns the client's own request if a stream with that name exists. The server then accepts it only if the
 // settings are the same, and changes nothing.
-func (c *raisedCreate) next(apiErr *apiError) []byte {
+func (c *raisedCreate) next(apiErr *jsapi.Error) []byte {
 	switch {
 	case apiErr == nil && c.isSentAsWritten:
 		warnOfSingleReplica(c.log, c.req.stream)
 	case apiErr == nil, c.isSentAsWritten: // the client gets the response
-	case apiErr.Code == codeStreamNameInUse:
+	case apiErr.ErrCode == codeStreamNameInUse:
 		c.isSentAsWritten = true
 		return c.req.formatWith(c.req.body())
 	default:
@@ -46,12 +48,12 @@ type raisedUpdate struct {
 
 // next sends a probe after the server has rejected three replicas, and then the client's own request if the stream has
 // one replica.
-func (u *raisedUpdate) next(apiErr *apiError) []byte {
+func (u *raisedUpdate) next(apiErr *jsapi.Error) []byte {
 	switch {
 	case apiErr == nil && u.step == sentAsWritten:
 		warnOfSingleReplica(u.log, u.req.stream)
 	case apiErr == nil, u.step == sentAsWritten: // the client gets the response
-	case apiErr.Code == codeUnavailable, apiErr.Code == codeStreamNotFound: // the replica count isn't the cause
+	case apiErr.ErrCode == jsapi.CodeUnavailable, apiErr.ErrCode == jsapi.CodeStreamNotFound: // the replica count isn't the cause
 	case u.step == sentRaised:
 		u.step = sentProbe
 		return u.req.formatWithFields(jsonObject{"placement": []byte(impossiblePlacement)})
@@ -72,7 +74,7 @@ func warnOfSingleReplica(log *limitedLog, stream string) {
 		"see unibusctl help stream-failures", stream)
 }
 
-func warnOfRejection(log *limitedLog, stream string, apiErr *apiError) {
+func warnOfRejection(log *limitedLog, stream string, apiErr *jsapi.Error) {
 	log.warn(replicaErrors, "the server rejected stream %.100q with three replicas: %.200s (%d); see unibusctl help proxy",
-		stream, apiErr.Description, apiErr.Code)
+		stream, apiErr.Description, apiErr.ErrCode)
 }

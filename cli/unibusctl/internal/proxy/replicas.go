@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // RaisedReplicas is the replica count that Options.RaisesReplicas asks for.
@@ -26,25 +28,16 @@ const (
 
 // JetStream API error codes.
 const (
-	codeUnavailable      = 10008
 	codeStreamNameInUse  = 10058 // a stream with that name has other settings
-	codeStreamNotFound   = 10059
 	codeConsumerReplicas = 10134 // a consumer of an interest stream or work queue must have the stream's replica count
-	codeConsumerExists   = 10148 // for example because "migrate copy" gave it the stream's replica count
 )
 
-// apiError is the error in a JetStream API response.
-type apiError struct {
-	Code        int    `json:"err_code"`
-	Description string `json:"description"`
-}
-
 // parseAPIError returns the error in the payload of a JetStream API response, or nil if it has none.
-func parseAPIError(payload []byte) *apiError {
+func parseAPIError(payload []byte) *jsapi.Error {
 	if bytes.HasPrefix(payload, []byte("NATS/")) { // skip the headers
 		_, payload, _ = bytes.Cut(payload, []byte("\r\n\r\n"))
 	}
-	var response struct{ Error *apiError }
+	var response struct{ Error *jsapi.Error }
 	if json.Unmarshal(payload, &response) != nil {
 		return nil
 	}
@@ -55,7 +48,7 @@ func parseAPIError(payload []byte) *apiError {
 type responseHandler interface {
 	// next returns the operation to send after a response, or nil to pass the response on to the client. apiErr is nil
 	// for a success.
-	next(apiErr *apiError) []byte
+	next(apiErr *jsapi.Error) []byte
 }
 
 // pendingRequest is an exchange that awaits a response.
@@ -76,13 +69,14 @@ type consumerFallback struct {
 	isSent    bool
 }
 
-func (f *consumerFallback) next(apiErr *apiError) []byte {
+func (f *consumerFallback) next(apiErr *jsapi.Error) []byte {
 	switch {
 	case apiErr == nil && f.isSent:
 		f.log.warn(consumerErrors, "a consumer of stream %.100q has the replicas of its stream (the same replica count) instead of one "+
 			"replica, because the server rejected a single-replica consumer", f.stream)
 	case apiErr == nil, f.isSent: // the client gets the response
-	case apiErr.Code == codeConsumerReplicas, apiErr.Code == codeConsumerExists:
+	// A consumer may exist with other settings, for example because "migrate copy" gave it the stream's replica count.
+	case apiErr.ErrCode == codeConsumerReplicas, apiErr.ErrCode == jsapi.CodeConsumerExists:
 		f.isSent = true
 		return f.operation
 	}
@@ -224,7 +218,7 @@ func (r *replicaRaiser) isAwaitedResponse(line []byte) bool {
 //
 // A response arrives once for each matching subscription. For example, if subscriptions 1 and 2 both match the reply
 // subject, an error arrives twice. The first copy triggers the retry, and the second is just discarded.
-func (r *replicaRaiser) handleResponse(line []byte, apiErr *apiError) (shouldDiscard bool, retryOps [][]byte) {
+func (r *replicaRaiser) handleResponse(line []byte, apiErr *jsapi.Error) (shouldDiscard bool, retryOps [][]byte) {
 	fields := splitFields(line)
 	reply, sid := fields[1], fields[2] // MSG <subject> <subscription ID> ...
 

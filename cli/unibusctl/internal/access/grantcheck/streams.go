@@ -211,12 +211,11 @@ type apiRequest struct {
 
 // apiResponse has the fields of the three responses that settingsReader needs.
 type apiResponse struct {
-	Error     *jsapi.Error `json:"error"`
-	Total     int          `json:"total"`
-	Streams   []string     `json:"streams"`
-	Config    stream       `json:"config"`
-	Consumers []consumer   `json:"consumers"`
-	Missing   []string     `json:"missing"`
+	Total     int        `json:"total"`
+	Streams   []string   `json:"streams"`
+	Config    stream     `json:"config"`
+	Consumers []consumer `json:"consumers"`
+	Missing   []string   `json:"missing"`
 }
 
 // request calls a JetStream API endpoint and decodes the response. An error in the response is returned as err.
@@ -232,11 +231,8 @@ func (r settingsReader) request(ctx context.Context, endpoint string, request ap
 	if err != nil {
 		return response, fmt.Errorf("%s failed: %w", apiPrefix+endpoint, err)
 	}
-	if err := json.Unmarshal(msg.Data, &response); err != nil {
+	if err := jsapi.Decode(msg.Data, &response); err != nil {
 		return response, fmt.Errorf("%s failed: %w", apiPrefix+endpoint, err)
-	}
-	if response.Error != nil {
-		return response, fmt.Errorf("%s failed: %w", apiPrefix+endpoint, response.Error)
 	}
 	return response, nil
 }

@@ -4,7 +4,6 @@ package balance
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -266,12 +265,9 @@ func callStream(ctx context.Context, nc *nats.Conn, verb, name, request string) 
 		return jsapi.Cluster{}, err
 	}
 
-	var response struct {
-		Group jsapi.Cluster `json:"cluster"`
-		Error *jsapi.Error  `json:"error"`
+	var info jsapi.StreamInfo
+	if err := jsapi.Decode(msg.Data, &info); err != nil {
+		return jsapi.Cluster{}, err
 	}
-	if err := json.Unmarshal(msg.Data, &response); err != nil || response.Error == nil {
-		return response.Group, err
-	}
-	return jsapi.Cluster{}, response.Error
+	return info.Cluster, nil
 }

@@ -2,7 +2,6 @@ package compare
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 
 	"github.com/nats-io/nats.go"
@@ -20,7 +19,6 @@ const (
 // appStreamInfo is the leader's response to a STREAM.INFO request for a stream in an application account.
 type appStreamInfo struct {
 	jsapi.StreamInfo
-	Error *jsapi.Error `json:"error"`
 }
 
 // currentNodes returns the leader, and the followers that have applied all of its log.
@@ -50,17 +48,13 @@ func (l accountLogin) streamInfo(ctx context.Context, name string) (*appStreamIn
 	ctx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 	defer cancel()
 
-	var info appStreamInfo
 	response, err := l.nc.RequestWithContext(ctx, "$JS.API.STREAM.INFO."+name, nil)
-	if err == nil {
-		err = json.Unmarshal(response.Data, &info)
-	}
-
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, fmt.Errorf("its settings cannot be read: %w", err)
-	case info.Error != nil:
-		return nil, fmt.Errorf("its settings cannot be read: %s", info.Error.Description)
+	}
+	var info appStreamInfo
+	if err := jsapi.Decode(response.Data, &info); err != nil {
+		return nil, fmt.Errorf("its settings cannot be read: %w", err)
 	}
 	return &info, nil
 }
