@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 const (
@@ -156,7 +157,7 @@ func Ensure(
 	switch {
 	case err == nil:
 		return s.CachedInfo().Config, nil
-	case errors.As(err, &apiErr) && apiErr.ErrorCode == errNoPeers:
+	case errors.As(err, &apiErr) && apiErr.ErrorCode == jsapi.CodeNoPeers:
 		return current, bus.E(bus.Unavailable, "waiting for node 3/3 (first start): %w", err)
 	case errors.As(err, &apiErr) && apiErr.ErrorCode == errNameInUse:
 		// Another node created it after our lookup. The next attempt verifies it.
@@ -168,7 +169,6 @@ func Ensure(
 
 // nats-server's error codes, from its errors.json.
 const (
-	errNoPeers           = 10005
 	errNameInUse         = 10058
 	errWrongLastSeq      = 10071
 	errWrongLastSeqAny   = 10164

@@ -236,10 +236,15 @@ func (r *accountRestorer) planAccount(ctx context.Context, account bus.AppAccoun
 		return nil
 	}
 
-	// Check that the servers and the account can take the streams to be written.
 	if err := checkMaxPayload(ctx, c, account, streams); err != nil {
 		return err
 	}
+	return planSpace(ctx, c, account, streams)
+}
+
+// planSpace checks that the streams to be written fit within the account's limits, and decides which of them have room
+// for the faster upload. It returns a bus.Conflict error if they don't fit.
+func planSpace(ctx context.Context, c *streamio.Client, account bus.AppAccount, streams []*StreamReport) error {
 	var usage jsapi.AccountInfo
 	if err := c.Query(ctx, "INFO", nil, &usage); err != nil {
 		return accountError(account, err)
@@ -330,23 +335,23 @@ func (r *accountRestorer) planEmptyStream(report *StreamReport) error {
 func (r *accountRestorer) planExistingStream(ctx context.Context, c *streamio.Client, report *StreamReport, existing jsapi.StreamInfo) error {
 	report.alreadyExists = true
 
-	// Find out whether an interrupted restore wrote the stream. A restore marks a stream in its metadata until the
-	// stream is finished.
+	// A restore marks a stream in its metadata until the stream is finished.
 	hasUnfinishedMark := existing.Config.Metadata[unfinishedKey] == report.saved.SHA256
 	isFromEarlierRestore := hasUnfinishedMark
 
-	// Without the mark, only the audit log can tell, by when that restore began. Ask it only if the answer matters,
-	// that is, if the stream removes messages.
-	if !isFromEarlierRestore && r.interruptedSince != nil && existing.Config.RemovesMessages() {
-		began, err := r.interruptedSince(ctx)
+	// Without the mark, only the audit log can tell. Ask it only if the answer matters, that is, if the stream removes
+	// messages.
+	if !hasUnfinishedMark && existing.Config.RemovesMessages() {
+		var err error
+		isFromEarlierRestore, err = r.isFromInterruptedRestore(ctx, existing)
 		if err != nil {
 			return err
 		}
-		isFromEarlierRestore = !began.IsZero() && existing.Created.After(began.Add(-stream.ClockTolerance))
 	}
 
 	// Compare the messages only if the counts allow a match.
-	if existing.State.LastSeq >= report.LastSeq && (isFromEarlierRestore || existing.State.Messages >= report.Messages) {
+	hasEnoughMessages := isFromEarlierRestore || existing.State.Messages >= report.Messages
+	if existing.State.LastSeq >= report.LastSeq && hasEnoughMessages {
 		missing, err := r.compareWithBackup(ctx, c, report)
 
 		// The second case depends on the settings in the backup. It doesn't apply to a read-only copy under another
@@ -367,6 +372,19 @@ func (r *accountRestorer) planExistingStream(ctx context.Context, c *streamio.Cl
 	// canceled.
 	report.skip("it exists with %d messages up to %d, and stays as it is", existing.State.Messages, existing.State.LastSeq)
 	return ctx.Err()
+}
+
+// isFromInterruptedRestore reports whether a stream was created after an unfinished restore of this backup began,
+// according to the audit log.
+func (r *accountRestorer) isFromInterruptedRestore(ctx context.Context, existing jsapi.StreamInfo) (bool, error) {
+	if r.interruptedSince == nil {
+		return false, nil
+	}
+	began, err := r.interruptedSince(ctx)
+	if err != nil {
+		return false, err
+	}
+	return !began.IsZero() && existing.Created.After(began.Add(-stream.ClockTolerance)), nil
 }
 
 // StreamsError returns an error if a stream of an application account couldn't be restored. Everything else in the
@@ -413,7 +431,7 @@ func (r *Restorable) RestoreAccount(
 	}
 
 	// detail is the text of the audit entry, by which a repeated restore finds this one.
-	detail := fmt.Sprintf("streams of account %s, backup of %s sha256 %s", account, r.CreatedAt.UTC().Format(time.RFC3339), r.Digest)
+	detail := fmt.Sprintf("streams of account %s, %s", account, r.describeForAudit())
 	if onlyStream != "" {
 		detail += fmt.Sprintf(", only %q", cmp.Or(o.Accounts.As, onlyStream))
 	}

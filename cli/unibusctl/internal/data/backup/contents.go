@@ -432,8 +432,11 @@ func (r *contentRestorer) plan(ctx context.Context, want Contents) error {
 	if err != nil {
 		return err
 	}
-	if err := r.compareExistingStreams(streams); err != nil || r.merge {
+	if err := r.compareExistingStreams(streams); err != nil {
 		return err
+	}
+	if r.merge {
+		return nil
 	}
 
 	// Without --merge, anything that would be skipped is a conflict.
@@ -630,28 +633,34 @@ func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStr
 	}
 
 	for _, e := range streams {
-		// identical means that the two agree, as far as the cluster's stream goes.
-		identical := e.clusterDigest == e.backupDigest.Sum() && !e.recreated
-		// An interrupted restore may have written all messages, without getting as far as skipping the numbers after them.
-		isComplete := e.clusterExtent.LastSeq >= max(e.LastSeq, e.clusterExtent.Skipped.Last()) && !e.skipsMessages
-		switch {
-		case identical && isComplete:
-			e.Action = ActionSame
-			e.Verified = true
-		case identical && !e.hasRoomRecord && !e.hasLater, // an interrupted restore wrote only its beginning
-			e.clusterExtent.Messages == 0 && e.room.Status == bus.RoomArchived: // an archived room's empty stream
-			// Delete the stream before the messages are written.
-			e.dropStream = history.Drop
-		case e.clusterExtent.Messages == 0: // the stream was lost and recreated empty
-			// The room is in use, so delete the stream only if it is still empty then.
-			e.dropStream = history.DropEmpty
-		default: // it has other messages
-			e.Action = ActionSkip
-			e.Reason = fmt.Sprintf("the room has other messages here, up to %d, and keeps them",
-				e.clusterExtent.LastSeq)
-		}
+		e.decide()
 	}
 	return nil
+}
+
+// decide records in the room's report what the restore does with the existing stream. It needs both digests.
+func (e *existingStream) decide() {
+	// The two agree, as far as the cluster's stream goes.
+	isIdentical := e.clusterDigest == e.backupDigest.Sum() && !e.recreated
+	// An interrupted restore may have written all messages, without getting as far as skipping the numbers after them.
+	isComplete := e.clusterExtent.LastSeq >= max(e.LastSeq, e.clusterExtent.Skipped.Last()) && !e.skipsMessages
+	isFromInterruptedRestore := isIdentical && !e.hasRoomRecord && !e.hasLater
+	isEmpty := e.clusterExtent.Messages == 0
+
+	switch {
+	case isIdentical && isComplete:
+		e.Action = ActionSame
+		e.Verified = true
+	case isFromInterruptedRestore, isEmpty && e.room.Status == bus.RoomArchived:
+		// Delete the stream before the messages are written.
+		e.dropStream = history.Drop
+	case isEmpty:
+		// The stream was lost and recreated. The room is in use, so delete the stream only if it is still empty then.
+		e.dropStream = history.DropEmpty
+	default:
+		e.Action = ActionSkip
+		e.Reason = fmt.Sprintf("the room has other messages here, up to %d, and keeps them", e.clusterExtent.LastSeq)
+	}
 }
 
 // planFiles decides for each backed-up file of a room whether it is written, skipped or already there. Files with the
