@@ -286,7 +286,7 @@ func (p *roomParts) messagesOf(ctx context.Context, room bus.Room) partSource {
 		p.totals.contentsFor(room.ID).Extent = kept
 		return kept, nil
 	}
-	return partSource{name: messagesPartPrefix + string(room.ID), stream: bus.RoomStream(room.ID), created: room.CreatedAt, forEachRecord: save}
+	return partSource{name: messagesPartPrefix + string(room.ID), stream: protocol.RoomStream(room.ID), created: room.CreatedAt, forEachRecord: save}
 }
 
 // filesOf returns the part with a room's files.
@@ -693,7 +693,7 @@ func (r *contentRestorer) planFiles(ctx context.Context, c *RoomContents, room b
 	for _, file := range c.blobs {
 		action, reason := ActionSkip, skipReason
 		if skipReason == "" {
-			action, reason = current.decide(bus.StoredBlob{Name: file.Name, SHA256: file.SHA256})
+			action, reason = current.decide(record.StoredBlob{Name: file.Name, SHA256: file.SHA256})
 		}
 		report := reportFor(action, reason)
 		report.Count++
@@ -705,7 +705,7 @@ func (r *contentRestorer) planFiles(ctx context.Context, c *RoomContents, room b
 
 // roomFiles is what the cluster knows about a room's files.
 type roomFiles struct {
-	stored []bus.StoredBlob
+	stored []record.StoredBlob
 	// hasNewerList is true if the file store is older than the backup and still has the room's file list. That rules
 	// out a loss.
 	hasNewerList bool
@@ -729,8 +729,8 @@ func (r *contentRestorer) readRoomFiles(ctx context.Context, id bus.RoomID, room
 }
 
 // decide returns what to do with a backed-up file, and the reason for a skip.
-func (f roomFiles) decide(file bus.StoredBlob) (action, reason string) {
-	i := slices.IndexFunc(f.stored, func(other bus.StoredBlob) bool { return other.Name == file.Name })
+func (f roomFiles) decide(file record.StoredBlob) (action, reason string) {
+	i := slices.IndexFunc(f.stored, func(other record.StoredBlob) bool { return other.Name == file.Name })
 	isMissing := i < 0
 	switch {
 	case isMissing && (f.hasNewerList || f.deleted[string(file.Name)]):
