@@ -28,8 +28,8 @@ type Event struct {
 	Connection
 }
 
-// ParseEvent parses a server's CONNECT or DISCONNECT event, and reports whether it is valid. It scans the JSON by hand
-// and allocates only for the fields that are used, because each auth service receives two events for every connection
+// ParseEvent parses a server's CONNECT or DISCONNECT event, and reports whether it is valid. It decodes only the
+// fields that are used, because each auth service receives two events for every connection
 // in the cluster.
 func ParseEvent(data []byte) (e Event, ok bool) {
 	ok = ForEachMember(data, func(key, value []byte) {

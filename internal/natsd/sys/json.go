@@ -3,142 +3,65 @@ package sys
 import (
 	"bytes"
 	"encoding/json"
+	"encoding/json/jsontext"
+	"errors"
+	"io"
+	"sync"
 )
 
 // ForEachMember calls f for each member of the JSON object in data, with the decoded key and the raw value. It reports
-// whether data is exactly one object.
+// whether data is exactly one object. The values point into data.
 func ForEachMember(data []byte, f func(key, value []byte)) bool {
-	return scanList(data, '{', '}', func(rest []byte) ([]byte, bool) {
-		key, rest, ok := cutValue(rest)
-		if !ok || key[0] != '"' {
-			return nil, false
+	var key []byte
+	return forEachItem(data, '{', func(item []byte) {
+		if key == nil {
+			key = item
+			return
 		}
-
-		rest = skipSpace(rest)
-		if len(rest) == 0 || rest[0] != ':' {
-			return nil, false
-		}
-
-		value, rest, ok := cutValue(skipSpace(rest[1:]))
-		if ok {
-			f(DecodeString(key), value)
-		}
-		return rest, ok
+		f(DecodeString(key), item)
+		key = nil
 	})
 }
 
 // forEachElement calls f with the raw elements of a JSON array. It reports whether data is
 // exactly one array.
-func forEachElement(data []byte, f func(value []byte)) bool {
-	return scanList(data, '[', ']', func(rest []byte) ([]byte, bool) {
-		v, rest, ok := cutValue(rest)
-		if ok {
-			f(v)
-		}
-		return rest, ok
-	})
+func forEachElement(data []byte, f func(value []byte)) bool { return forEachItem(data, '[', f) }
+
+// scanner decodes from a bytes.Buffer, which jsontext reads in place.
+type scanner struct {
+	input   bytes.Buffer
+	decoder jsontext.Decoder
 }
 
-// scanList walks through a JSON object or array, which is delimited by the bytes begin and end. For each item it calls
-// scanItem, which must consume the item and return the remaining input. It reports whether data is exactly one such
-// list.
-func scanList(data []byte, begin, end byte, scanItem func(rest []byte) ([]byte, bool)) bool {
-	rest := skipSpace(data)
-	if len(rest) == 0 || rest[0] != begin {
+// scanners saves the allocation of a decoder for each object, of which every login has several.
+var scanners = sync.Pool{New: func() any { return new(scanner) }}
+
+// forEachItem calls f with each raw element of a JSON array, or alternately with the keys and values of an object. kind
+// is the opening bracket. It reports whether data is exactly one such value.
+func forEachItem(data []byte, kind jsontext.Kind, f func(item []byte)) bool {
+	s := scanners.Get().(*scanner)
+	defer scanners.Put(s)
+	s.input = *bytes.NewBuffer(data)
+	decoder := &s.decoder
+	decoder.Reset(&s.input, jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
+
+	if opening, err := decoder.ReadToken(); err != nil || opening.Kind() != kind {
 		return false
 	}
-	rest = skipSpace(rest[1:])
-	if len(rest) > 0 && rest[0] == end {
-		return len(skipSpace(rest[1:])) == 0 // an empty list
-	}
-
-	for {
-		var ok bool
-		rest, ok = scanItem(rest)
-		if !ok {
+	for next := decoder.PeekKind(); next != '}' && next != ']'; next = decoder.PeekKind() {
+		item, err := decoder.ReadValue()
+		if err != nil {
 			return false
 		}
-
-		rest = skipSpace(rest)
-		if len(rest) == 0 {
-			return false
-		}
-		switch rest[0] {
-		case ',':
-			rest = skipSpace(rest[1:])
-		case end:
-			return len(skipSpace(rest[1:])) == 0
-		default:
-			return false
-		}
-	}
-}
-
-// cutValue splits data into its first raw JSON value and the rest. It only finds where the value ends, and doesn't
-// validate it.
-func cutValue(data []byte) (value, rest []byte, ok bool) {
-	if len(data) == 0 {
-		return nil, nil, false
+		end := int(decoder.InputOffset())
+		f(data[end-len(item) : end]) // item itself is valid only until the next read
 	}
 
-	switch data[0] {
-	case '"':
-		n := quotedLen(data)
-		return data[:max(n, 0)], data[max(n, 0):], n > 0
-	// Find the matching bracket, skipping over strings.
-	case '{', '[':
-		depth := 0
-		for i := 0; i < len(data); i++ {
-			switch data[i] {
-			case '"':
-				n := quotedLen(data[i:])
-				if n < 0 {
-					return nil, nil, false
-				}
-				i += n - 1
-			case '{', '[':
-				depth++
-			case '}', ']':
-				depth--
-				if depth == 0 {
-					return data[:i+1], data[i+1:], true
-				}
-			}
-		}
-		return nil, nil, false
+	if _, err := decoder.ReadToken(); err != nil { // the closing bracket
+		return false
 	}
-
-	// A number, true, false or null extends to the next delimiter.
-	n := bytes.IndexAny(data, ",]} \t\r\n")
-	if n < 0 {
-		n = len(data)
-	}
-	return data[:n], data[n:], n > 0
-}
-
-// quotedLen returns the length, including both quotes, of the JSON string at the start of data, or -1 if the string is
-// unterminated. data[0] must be the opening quote.
-func quotedLen(data []byte) int {
-	for end := 1; ; {
-		// Move end to just after the next quote, so that the quote is data[end-1].
-		offset := bytes.IndexByte(data[end:], '"')
-		if offset < 0 {
-			return -1
-		}
-		end += offset + 1
-
-		// Count the backslashes directly before that quote, from data[end-2] backwards.
-		backslashes := 0
-		for data[end-2-backslashes] == '\\' { // stops at the opening quote at the latest
-			backslashes++
-		}
-
-		// Backslashes escape each other in pairs. In \\" the quote ends the string, but in \" it is escaped, so the
-		// search goes on.
-		if backslashes%2 == 0 {
-			return end
-		}
-	}
+	_, err := decoder.ReadToken()
+	return errors.Is(err, io.EOF)
 }
 
 // DecodeString decodes a raw JSON string, and returns nil for any other value. If the string has no escapes, the result
@@ -156,11 +79,4 @@ func DecodeString(raw []byte) []byte {
 		return nil
 	}
 	return []byte(s)
-}
-
-func skipSpace(data []byte) []byte {
-	for len(data) > 0 && (data[0] == ' ' || data[0] == '\n' || data[0] == '\r' || data[0] == '\t') {
-		data = data[1:]
-	}
-	return data
 }

@@ -220,7 +220,7 @@ func verifyToken(token []byte) (*jwt.AuthorizationRequestClaims, error) {
 }
 
 // readClaims parses the JSON claims of an authorization request, extracting only the fields that requestDecoder.open
-// uses. This is much faster than encoding/json. The other fields are not validated, which is safe because the signing
+// uses. This is much faster than encoding/json. The other fields are not decoded, which is safe because the signing
 // server encoded them itself.
 func readClaims(raw []byte) (*jwt.AuthorizationRequestClaims, bool) {
 	claims := new(jwt.AuthorizationRequestClaims)
