@@ -4,7 +4,7 @@ package controls
 var singleReplicaControls = []Control{
 	{
 		"proxy-creates-one-replica", "the proxy creates a stream with one replica if three are rejected",
-		[]Edit{{ctlDir + "/internal/proxy/raised_stream.go", "apiErr.Code == codeStreamNameInUse", "apiErr.Code != codeUnavailable"}},
+		[]Edit{{ctlDir + "/internal/proxy/raised_stream.go", "apiErr.ErrCode == codeStreamNameInUse", "apiErr.Code != codeUnavailable"}},
 		[]Test{{Dir: ctlDir + "/internal/proxy", Name: "TestRefusedRequestFallsBackOnce"}},
 	},
 	{
