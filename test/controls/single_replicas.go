@@ -4,12 +4,12 @@ package controls
 var singleReplicaControls = []Control{
 	{
 		"proxy-creates-one-replica", "the proxy creates a stream with one replica if three are rejected",
-		[]Edit{{ctlDir + "/internal/proxy/raised_stream.go", "apiErr.ErrCode == codeStreamNameInUse", "apiErr.Code != codeUnavailable"}},
+		[]Edit{{ctlDir + "/internal/proxy/raised_stream.go", "apiErr.ErrCode == codeStreamNameInUse", "apiErr.ErrCode != jsapi.CodeUnavailable"}},
 		[]Test{{Dir: ctlDir + "/internal/proxy", Name: "TestRefusedRequestFallsBackOnce"}},
 	},
 	{
 		"proxy-shrinks-a-stream", "the proxy reduces a replicated stream to one replica if an update is rejected",
-		[]Edit{{ctlDir + "/internal/proxy/raised_stream.go", " && isGuessConfirmed(apiErr)", " && apiErr.Code != 0"}},
+		[]Edit{{ctlDir + "/internal/proxy/raised_stream.go", " && isGuessConfirmed(apiErr)", " && apiErr.ErrCode != 0"}},
 		[]Test{{Dir: ctlDir + "/internal/proxy", Name: "TestRefusedUpdateNeverShrinksAStream"}},
 	},
 	{
