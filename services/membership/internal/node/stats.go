@@ -98,7 +98,8 @@ func (c *statsCollector) collect(ctx context.Context, now time.Time) (stats node
 	// Once a minute, read the server's general state (varz) and sample its message rate. recordMessageRate also sets
 	// c.sampledAt.
 	if c.sampledAt.IsZero() || now.Sub(c.sampledAt) >= time.Minute {
-		if c.varz, err = c.monitor.Varz(ctx); err != nil {
+		c.varz, err = c.monitor.Varz(ctx)
+		if err != nil {
 			return stats, err
 		}
 		c.recordMessageRate(now, c.meter.Total())

@@ -44,7 +44,13 @@ func (s *Store) keepInterestSettings() error {
 		return err
 	}
 	state := &ResyncState{At: s.now().UTC(), KeptSettings: true}
+	state.SafeCopies = s.copyInterestSettings(oldRoot) // the resync need not replace these replicas
+	return s.saveResyncState(state)
+}
 
+// copyInterestSettings copies the settings of the replicated interest streams and their consumers from the store at
+// oldRoot. It returns the IDs of the streams for which that has worked, and logs the others.
+func (s *Store) copyInterestSettings(oldRoot string) (copied []string) {
 	accounts, _ := listDir(oldRoot) // anything unreadable is treated as on a new disk
 	for _, account := range accounts {
 		names, _ := listDir(filepath.Join(oldRoot, account, "streams"))
@@ -60,11 +66,10 @@ func (s *Store) keepInterestSettings() error {
 				_ = os.RemoveAll(filepath.Join(s.root, dir)) // if this fails, the server ignores a directory without stream settings
 				continue
 			}
-			state.SafeCopies = append(state.SafeCopies, id) // the resync need not replace this replica
+			copied = append(copied, id)
 		}
 	}
-
-	return s.saveResyncState(state)
+	return copied
 }
 
 func isReplicatedInterestStream(streamDir string) bool {

@@ -54,37 +54,46 @@ func (c *logChanges) addOperation(op byte, data []byte) {
 	)
 
 	var err error
-	var removal struct {
-		Seq     uint64 `json:"seq"`
-		Request struct {
-			Filter string `json:"filter"`
-		} `json:"request"`
-	}
-
 	switch op {
+	case messageOp:
+		c.addMessage(data)
 	case compressedMessageOp:
 		data, err = s2.Decode(nil, data)
-		fallthrough
-	case messageOp:
-		d := decoder{data: data}
-		d.u64() // sequence
-		timestamp := int64(d.u64())
-		subject := string(d.take(d.u16()))
-		c.lastWriteBySubject[subject] = max(c.lastWriteBySubject[subject], timestamp)
-		c.messages++
-		c.bytes += int64(len(data) + recordHeaderLen)
-		c.hasUnknownEntry = c.hasUnknownEntry || d.failed
+		c.addMessage(data)
 	case purgeOp:
-		err = json.Unmarshal(data, &removal)
-		c.purgeFilters = append(c.purgeFilters, removal.Request.Filter)
+		var purge removal
+		err = json.Unmarshal(data, &purge)
+		c.purgeFilters = append(c.purgeFilters, purge.Request.Filter)
 	case deleteOp:
-		err = json.Unmarshal(data, &removal)
-		c.deleted[removal.Seq] = true
+		var deletion removal
+		err = json.Unmarshal(data, &deletion)
+		c.deleted[deletion.Seq] = true
 	default:
 		c.hasUnknownEntry = true
 	}
 
 	c.hasUnknownEntry = c.hasUnknownEntry || err != nil
+}
+
+// removal is the data of a purge or delete operation in a stream's Raft log.
+type removal struct {
+	Seq     uint64 `json:"seq"`
+	Request struct {
+		Filter string `json:"filter"`
+	} `json:"request"`
+}
+
+// addMessage adds the uncompressed data of an operation that stores a message.
+func (c *logChanges) addMessage(data []byte) {
+	d := decoder{data: data}
+	d.u64() // sequence
+	timestamp := int64(d.u64())
+	subject := string(d.take(d.u16()))
+
+	c.lastWriteBySubject[subject] = max(c.lastWriteBySubject[subject], timestamp)
+	c.messages++
+	c.bytes += int64(len(data) + recordHeaderLen)
+	c.hasUnknownEntry = c.hasUnknownEntry || d.failed
 }
 
 // missingSample describes a sample message that is no longer on disk, although the snapshot does not list it as removed.

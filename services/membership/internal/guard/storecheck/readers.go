@@ -165,7 +165,6 @@ func (l *ledger) hasUnverifiedReads(b *block) bool {
 // and adds the new ranges. It returns nil if no messages are lost, or if the stream isn't in the account that holds the
 // rooms.
 func (in *inspection) exposure(earlier *Exposure) *Exposure {
-	const maxRanges = 64
 	exposure := Exposure{Consumers: in.cursors(), Since: in.verifiedAt}
 	if earlier != nil {
 		exposure = *earlier
@@ -175,7 +174,8 @@ func (in *inspection) exposure(earlier *Exposure) *Exposure {
 	// Add the lost ranges that aren't covered yet.
 	for _, finding := range in.findings {
 		for _, lost := range finding.lost {
-			if !slices.ContainsFunc(exposure.Lost, func(r SeqRange) bool { return r.First <= lost.First && lost.Last <= r.Last }) {
+			coversLost := func(r SeqRange) bool { return r.First <= lost.First && lost.Last <= r.Last }
+			if !slices.ContainsFunc(exposure.Lost, coversLost) {
 				exposure.Lost = append(exposure.Lost, lost)
 			}
 		}
@@ -184,14 +184,7 @@ func (in *inspection) exposure(earlier *Exposure) *Exposure {
 		return nil
 	}
 
-	// Limit the size by merging the last ranges, which can only overstate the loss.
-	for len(exposure.Lost) > maxRanges {
-		last := exposure.Lost[len(exposure.Lost)-1]
-		merged := &exposure.Lost[len(exposure.Lost)-2]
-		merged.First = min(merged.First, last.First)
-		merged.Last = max(merged.Last, last.Last)
-		exposure.Lost = exposure.Lost[:len(exposure.Lost)-1]
-	}
+	exposure.Lost = limitRanges(exposure.Lost)
 
 	// Once the server has stopped, the consumers' Raft logs show the last message that each can have read from the
 	// damaged files.
@@ -199,6 +192,21 @@ func (in *inspection) exposure(earlier *Exposure) *Exposure {
 		exposure.Reached = in.loggedSeqByConsumer
 	}
 	return &exposure
+}
+
+// limitRanges shortens a long list of lost ranges in place by merging the last ones, which can only overstate the loss.
+func limitRanges(ranges []SeqRange) []SeqRange {
+	const maxRanges = 64
+	if len(ranges) <= maxRanges {
+		return ranges
+	}
+
+	merged := &ranges[maxRanges-1]
+	for _, r := range ranges[maxRanges:] {
+		merged.First = min(merged.First, r.First)
+		merged.Last = max(merged.Last, r.Last)
+	}
+	return ranges[:maxRanges]
 }
 
 // cursors returns, by consumer name, the position up to which the consumer has certainly read only intact messages, and

@@ -141,13 +141,34 @@ func Compare(node string, all map[string]Config) []bus.NodeFault {
 	}
 
 	newestRevision := 0
-	allSettings := map[string]string{}
 	for _, c := range all {
 		if !c.IsSettled {
 			return nil
 		}
-		maps.Copy(allSettings, c.Settings)
 		newestRevision = max(newestRevision, c.Revision)
+	}
+
+	// The result looks like "its configuration differs from the others: it lacks account shop", or like "it is behind:
+	// it has revision 3 of 4".
+	differences := limitDifferences(describeDifferences(local, all))
+	prefix := "its configuration differs from the others: it "
+	if local.Revision > 0 && local.Revision < newestRevision {
+		prefix = "it is behind: it "
+		differences = slices.Insert(differences, 0, fmt.Sprintf("has revision %d of %d", local.Revision, newestRevision))
+	}
+
+	if len(differences) == 0 {
+		return nil
+	}
+	return []bus.NodeFault{{Code: condition.ConfigDiffers, What: prefix + strings.Join(differences, ", "), Next: applyCommand}}
+}
+
+// describeDifferences returns a phrase for each setting in which local, one of the configurations in all, differs from
+// the majority.
+func describeDifferences(local Config, all map[string]Config) []string {
+	allSettings := map[string]string{}
+	for _, c := range all {
+		maps.Copy(allSettings, c.Settings)
 	}
 
 	var differences []string
@@ -168,20 +189,7 @@ func Compare(node string, all map[string]Config) []bus.NodeFault {
 			differences = append(differences, "has another limit for "+name)
 		}
 	}
-
-	// The result looks like "its configuration differs from the others: it lacks account shop", or like "it is behind:
-	// it has revision 3 of 4".
-	differences = limitDifferences(differences)
-	prefix := "its configuration differs from the others: it "
-	if local.Revision > 0 && local.Revision < newestRevision {
-		prefix = "it is behind: it "
-		differences = slices.Insert(differences, 0, fmt.Sprintf("has revision %d of %d", local.Revision, newestRevision))
-	}
-
-	if len(differences) == 0 {
-		return nil
-	}
-	return []bus.NodeFault{{Code: condition.ConfigDiffers, What: prefix + strings.Join(differences, ", "), Next: applyCommand}}
+	return differences
 }
 
 func limitDifferences(all []string) []string {
