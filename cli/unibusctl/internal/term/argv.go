@@ -240,31 +240,31 @@ func (l *commandLine) validate() error {
 		}
 	}
 
-	// The command declares no arguments, but got some. Explain that with a stray character from copy and paste if there
-	// is one, or else with "takes flags only".
-	if command.ArgsUsage == "" && len(l.args) > 0 {
-		flagsOnlyHint := ": " + l.name() + " takes flags only"
+	return l.rejectExtraArguments()
+}
 
-		// That would be untrue for a command like "user add", which accepts `user add alice` for `user add --handle
-		// alice`. PositionalFlags lists such commands.
-		if l.syntax.PositionalFlags[l.commandPath()] != nil {
-			flagsOnlyHint = ""
-		}
-		return &clierr.UsageError{Problem: "unexpected argument " + wording.Quote(l.args[0]) + cmp.Or(l.pasteErrorHint(l.args...), flagsOnlyHint), Kind: clierr.ExtraArgument}
+// rejectExtraArguments returns a usage error if the line has more arguments than its command declares. ArgsUsage has one
+// word for each, as in "ROOM TEXT". With "...", any number is allowed.
+func (l *commandLine) rejectExtraArguments() error {
+	usage := l.selectedCommand().ArgsUsage
+	maxArgs := len(strings.Fields(usage))
+	if len(l.args) <= maxArgs || strings.Contains(usage, "...") {
+		return nil
 	}
 
-	// The command got more arguments than it declares. ArgsUsage has one word for each, as in "ROOM TEXT". With "...",
-	// any number is allowed.
-	if maxArgs := len(strings.Fields(command.ArgsUsage)); len(l.args) > maxArgs && !strings.Contains(command.ArgsUsage, "...") {
-		kind := clierr.ExtraArgument
-		hint := l.pasteErrorHint(l.args...)
-		if hint == "" && strings.Contains(command.ArgsUsage, "TEXT") {
-			hint = ": put TEXT in quotes"
-			kind = clierr.UnquotedText
-		}
-		return &clierr.UsageError{Problem: "unexpected argument " + wording.Quote(l.args[maxArgs]) + hint, Kind: kind}
+	err := &clierr.UsageError{Problem: "unexpected argument " + wording.Quote(l.args[maxArgs]), Kind: clierr.ExtraArgument}
+	pasteHint := l.pasteErrorHint(l.args...)
+	hasPositionalFlags := l.syntax.PositionalFlags[l.commandPath()] != nil // `user add alice` for `user add --handle alice`
+	switch {
+	case pasteHint != "":
+		err.Problem += pasteHint
+	case usage == "" && !hasPositionalFlags:
+		err.Problem += ": " + l.name() + " takes flags only"
+	case strings.Contains(usage, "TEXT"):
+		err.Problem += ": put TEXT in quotes"
+		err.Kind = clierr.UnquotedText
 	}
-	return nil
+	return err
 }
 
 // trimLeadingZeros strips leading zeros from the value of an integer flag, because package flag would parse 0100 as

@@ -16,7 +16,8 @@ func (c *Console) Choose(question string, words ...string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if answer = strings.ToLower(answer); slices.Contains(words, answer) {
+	answer = strings.ToLower(answer)
+	if slices.Contains(words, answer) {
 		return answer, nil
 	}
 	return fallback, nil

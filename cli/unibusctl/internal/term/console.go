@@ -125,16 +125,20 @@ func (c *Console) PrintVersion() error {
 // command.
 func runCommand(ctx context.Context, c *Console, line *commandLine, before cli.BeforeFunc) error {
 	contexts, err := parseFlagValues(ctx, line)
-
-	// Replace "-" in input file flags with a temporary copy of stdin.
-	for i := 0; err == nil && i < len(contexts); i++ {
-		err = resolveStdinFlags(c, line.path[i], contexts[i])
-	}
-	if err == nil && before != nil {
-		err = before(contexts[0])
-	}
 	if err != nil {
 		return err
+	}
+
+	// Replace "-" in input file flags with a temporary copy of stdin.
+	for i, values := range contexts {
+		if err := resolveStdinFlags(c, line.path[i], values); err != nil {
+			return err
+		}
+	}
+	if before != nil {
+		if err := before(contexts[0]); err != nil {
+			return err
+		}
 	}
 
 	return line.selectedCommand().Action(contexts[len(contexts)-1])

@@ -65,16 +65,7 @@ func writeHelp(h *helpWriter, l *commandLine) {
 	}
 
 	if len(command.Flags) > 0 {
-		var flags [][2]string
-		for _, f := range command.VisibleFlags() {
-			// The second argument says whether the flag's value may also be given as a plain argument, as in `user add
-			// alice` for `user add --handle alice`. PositionalFlags lists those flags for each command.
-			flags = append(flags, flagHelpEntry(f,
-				slices.Contains(l.syntax.PositionalFlags[l.commandPath()], f.Names()[0])))
-		}
-
-		// The map picks the title: "Global flags" for unibusctl itself, and "Flags" for a subcommand.
-		h.writeList(map[bool]string{true: "Global flags", false: "Flags"}[len(l.path) == 1], flags, widestTerm(flags))
+		writeFlags(h, l)
 	}
 
 	if examples != "" {
@@ -85,6 +76,22 @@ func writeHelp(h *helpWriter, l *commandLine) {
 		h.WriteString("\n")
 		h.writeWrapped("", "", "Global flags such as --json, --yes and --verbose: "+dialog.Program+" help --all")
 	}
+}
+
+// writeFlags writes the part of the help that lists the selected command's flags.
+func writeFlags(h *helpWriter, l *commandLine) {
+	var flags [][2]string
+	for _, f := range l.selectedCommand().VisibleFlags() {
+		// Such a flag's value may also be given as a plain argument, as in `user add alice` for `user add --handle alice`.
+		isPositional := slices.Contains(l.syntax.PositionalFlags[l.commandPath()], f.Names()[0])
+		flags = append(flags, flagHelpEntry(f, isPositional))
+	}
+
+	title := "Flags"
+	if isRoot := len(l.path) == 1; isRoot {
+		title = "Global flags"
+	}
+	h.writeList(title, flags, widestTerm(flags))
 }
 
 // aliasTarget returns the command that an alias in the help's list of commands stands for, or "" if key isn't an alias.
@@ -99,9 +106,11 @@ func writeCommands(h *helpWriter, l *commandLine) {
 		return slices.ContainsFunc(groups, func(g Group) bool { return slices.Contains(g.Commands, name) })
 	})
 	if len(ungrouped) > 0 {
-		// Put them in a final group. The map picks its title: "Commands" if it is the only group, or else "Other
-		// commands".
-		groups = append(groups, Group{map[bool]string{true: "Commands", false: "Other commands"}[len(groups) == 0], ungrouped})
+		title := "Other commands"
+		if len(groups) == 0 {
+			title = "Commands"
+		}
+		groups = append(groups, Group{title, ungrouped})
 	}
 
 	rowsByGroup := make([][][2]string, len(groups)) // each row is {name, summary}

@@ -114,18 +114,23 @@ func (c *Console) SpoolStdin() (*os.File, error) {
 		return nil, fmt.Errorf("cannot save stdin to a temporary file: %w", err)
 	}
 
-	err = os.Remove(f.Name())
-	if err == nil {
-		_, err = io.Copy(f, c.Stdin())
-	}
-	if err == nil {
-		_, err = f.Seek(0, io.SeekStart)
-	}
-	if err != nil {
+	if err := c.fillSpool(f); err != nil {
 		_ = f.Close()
 		return nil, fmt.Errorf("cannot save stdin to a temporary file: %w", err)
 	}
 	return f, nil
+}
+
+// fillSpool unlinks f, copies stdin to it, and goes back to its start.
+func (c *Console) fillSpool(f *os.File) error {
+	if err := os.Remove(f.Name()); err != nil {
+		return err
+	}
+	if _, err := io.Copy(f, c.Stdin()); err != nil {
+		return err
+	}
+	_, err := f.Seek(0, io.SeekStart)
+	return err
 }
 
 // Exceptions to the rule that a flag with TakesFile names an input file, for which "-" means stdin.
@@ -180,8 +185,9 @@ func (c *Console) WriteFile(path string, data []byte, mode fs.FileMode, force bo
 	}
 
 	w, err := c.Stdout()
-	if err == nil {
-		_, err = w.Write(data)
+	if err != nil {
+		return err
 	}
+	_, err = w.Write(data)
 	return err
 }

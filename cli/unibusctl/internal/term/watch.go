@@ -49,10 +49,11 @@ func (c *Console) Watch(ctx context.Context, show func() error) error {
 		// Have the screen cleared when show prints its first line, if the terminal can do that.
 		c.Out.isStale.Store(c.IsPretty() && c.Getenv("TERM") != "dumb")
 		err := show()
-		switch isWorthWatching := clierr.ExitCode(err) == clierr.ExitUnavailable || errors.As(err, new(*diag.CheckResult)); {
-		case ctx.Err() != nil:
+		if ctx.Err() != nil {
 			return context.Cause(ctx)
-		case err != nil && !isWorthWatching:
+		}
+		isWorthWatching := clierr.ExitCode(err) == clierr.ExitUnavailable || errors.As(err, new(*diag.CheckResult))
+		if err != nil && !isWorthWatching {
 			return err
 		}
 		c.ReportError(err) // does nothing if err is nil

@@ -10,37 +10,31 @@ import (
 // then show two different numbers for the same backlog.
 
 // maxLoadAttempts is enough to outlast the reports of all nodes, which arrive together every ten seconds.
+// The last attempt's result is accepted as it is.
 const maxLoadAttempts = 3
-
-// loadUntilConsistent calls load until it reports that its responses come from the same revision of the statistics.
-// After maxLoadAttempts, it accepts the last result.
-func loadUntilConsistent(load func() (isConsistent bool, err error)) error {
-	for range maxLoadAttempts {
-		if isConsistent, err := load(); isConsistent || err != nil {
-			return err
-		}
-	}
-	return nil
-}
 
 // loadStreamsAndAttention returns the streams that match q and the problems that the nodes report, retrying so that
 // both come from the same revision of the statistics. cached, which may be nil, saves a request if it has that
 // revision.
 func (s *server) loadStreamsAndAttention(
 	ctx context.Context, q bus.AppFiguresQuery, cached *bus.Attention,
-) (list *bus.AppStreamList, problems *bus.Attention, err error) {
-	problems = cached
-	err = loadUntilConsistent(func() (isConsistent bool, err error) {
-		// The list is nil without an error if the node has no statistics for the account.
-		if list, err = s.loadStreams(ctx, q); list == nil {
-			return true, err
+) (*bus.AppStreamList, *bus.Attention, error) {
+	problems := cached
+	for attempt := 1; ; attempt++ {
+		list, err := s.loadStreams(ctx, q)
+		if list == nil { // without an error, the node has no statistics for the account
+			return nil, problems, err
 		}
-		if problems == nil || problems.Revision != list.Revision {
-			problems, err = s.loadAttention(ctx)
+		if problems != nil && problems.Revision == list.Revision {
+			return list, problems, err
 		}
-		return problems == nil || problems.Revision == list.Revision, err
-	})
-	return list, problems, err
+
+		problems, err = s.loadAttention(ctx)
+		isConsistent := problems == nil || problems.Revision == list.Revision
+		if err != nil || isConsistent || attempt == maxLoadAttempts {
+			return list, problems, err
+		}
+	}
 }
 
 // reloadParentPage reloads the stream or account that is shown beside a list of consumers, and stores it in

@@ -159,14 +159,17 @@ func listConsumers(ctx context.Context, s *server, in consumerListRequest) (any,
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
-	var page consumerPage
-	err := loadUntilConsistent(func() (isConsistent bool, err error) {
-		if page, err = s.loadConsumerPage(ctx, in); err != nil || page.revision == in.Revision {
-			return true, err
+	for attempt := 1; ; attempt++ {
+		page, err := s.loadConsumerPage(ctx, in)
+		if err != nil || page.revision == in.Revision {
+			return page, err
 		}
-		return s.reloadParentPage(ctx, in, &page)
-	})
-	return page, err
+
+		isConsistent, err := s.reloadParentPage(ctx, in, &page)
+		if err != nil || isConsistent || attempt == maxLoadAttempts {
+			return page, err
+		}
+	}
 }
 
 // loadConsumerPage returns one page of the consumers that match the request, sorted by in.Order, or else with the most

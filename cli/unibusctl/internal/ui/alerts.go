@@ -325,21 +325,10 @@ func (rm *roomManager) replayOlderAlerts(ctx context.Context) {
 // replayRoom finds a room's open alerts that are older than the messages read at startup. To do so, it rebuilds the
 // alert state from the room's whole history. That is expensive, so it skips large rooms that show no sign of having
 // alerts. On success it clears r.replay, which marks the work as pending.
-func (rm *roomManager) replayRoom(ctx context.Context, r *room) (err error) {
-	// isWorthReplaying is already set if recent messages have alert topics, or if the room has so few messages that a
-	// replay is cheap. Reading it needs no lock, because only this goroutine changes r.replay.
-	shouldReplay := r.replay.isWorthReplaying
-	if !shouldReplay {
-		reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
-		defer cancel()
-		detail, err := rm.server.API.Room(reqCtx, r.ID())
-		if err != nil {
-			return err
-		}
-		// Also replay if the room's size limit is at most the default, which bounds the cost. And replay any room with
-		// a webhook, because webhooks send alerts.
-		shouldReplay = detail.Retention == nil || detail.Retention.WithDefaults().MaxBytes <= bus.DefaultRoomBytes ||
-			slices.ContainsFunc(detail.Members, func(m bus.MemberInfo) bool { return m.Kind().IsHook() })
+func (rm *roomManager) replayRoom(ctx context.Context, r *room) error {
+	shouldReplay, err := rm.shouldReplay(ctx, r)
+	if err != nil {
+		return err
 	}
 
 	var state *alerts.State
@@ -364,6 +353,27 @@ func (rm *roomManager) replayRoom(ctx context.Context, r *room) (err error) {
 	}
 	r.replay = nil
 	return nil
+}
+
+// shouldReplay reports whether a room is small enough, or likely enough to have alerts, to read its whole history.
+func (rm *roomManager) shouldReplay(ctx context.Context, r *room) (bool, error) {
+	// isWorthReplaying is already set if recent messages have alert topics, or if the room has so few messages that a
+	// replay is cheap. Reading it needs no lock, because only this goroutine changes r.replay.
+	if r.replay.isWorthReplaying {
+		return true, nil
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	detail, err := rm.server.API.Room(ctx, r.ID())
+	if err != nil {
+		return false, err
+	}
+
+	// A size limit of at most the default bounds the cost. Webhooks matter because they send alerts.
+	isSmall := detail.Retention == nil || detail.Retention.WithDefaults().MaxBytes <= bus.DefaultRoomBytes
+	hasWebhook := slices.ContainsFunc(detail.Members, func(m bus.MemberInfo) bool { return m.Kind().IsHook() })
+	return isSmall || hasWebhook, nil
 }
 
 // respondToAlerts publishes an action, such as an acknowledgement, for the selected alerts in room id. Alerts to which

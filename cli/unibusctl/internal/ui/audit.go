@@ -192,20 +192,11 @@ func (s *server) loadAuditPage(ctx context.Context, period timeRange, q bus.Audi
 		return out, err
 	}
 
-	// Map keys to names, preferring users that aren't revoked.
 	users, err := s.API.AllUsers(ctx, bus.UserQuery{})
 	if err != nil {
 		return nil, err
 	}
-	names := map[string]string{}
-	for _, u := range users {
-		if u.Status != bus.Revoked || names[u.NKey] == "" {
-			names[u.NKey] = string(u.Handle)
-			if u.Kind().IsHook() {
-				names[u.NKey] = u.Hook + " (hook)"
-			}
-		}
-	}
+	names := namesByKey(users)
 
 	// Reading goes backwards in time, and may stop before it gets to begin.
 	records, completeSince, err := readNewestAudit(ctx, s.API.Audit, q, shownUntil)
@@ -230,6 +221,21 @@ func (s *server) loadAuditPage(ctx context.Context, period timeRange, q bus.Audi
 	out.Headline = auditHeadline(out.Events)
 	out.Deletions, err = s.loadDeletionEvents(ctx, q, records, names)
 	return out, err
+}
+
+// namesByKey maps the users' keys to their names, preferring users that aren't revoked.
+func namesByKey(users []bus.UserInfo) map[string]string {
+	names := map[string]string{}
+	for _, u := range users {
+		if u.Status == bus.Revoked && names[u.NKey] != "" {
+			continue
+		}
+		names[u.NKey] = string(u.Handle)
+		if u.Kind().IsHook() {
+			names[u.NKey] = u.Hook + " (hook)"
+		}
+	}
+	return names
 }
 
 // auditOfOwnedRooms returns the newest audit records of the rooms that the user owns, and their members' names by nkey.

@@ -2,7 +2,7 @@ package ui
 
 import (
 	"context"
-	"fmt"
+	"errors"
 	"html/template"
 	"os"
 	"os/exec"
@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"unibus.internal/cli/unibusctl/internal/procgroup"
-	"unibus.internal/internal/wording"
 )
 
 // redirectPage redirects the browser to the login link.
@@ -31,45 +30,48 @@ func (s *server) openBrowser(ctx context.Context, link string) {
 		opener = []string{"xdg-open"}
 	}
 
+	if err := showLink(ctx, opener, link); err != nil {
+		s.console.Infof("cannot open a browser automatically: %v", err)
+	}
+}
+
+// showLink writes a page that redirects to link, and passes it to the opener command. It deletes the page when the link
+// expires, ctx is canceled or the opener fails.
+func showLink(ctx context.Context, opener []string, link string) error {
 	// Use a visible file in the home directory, because a browser installed as a snap can see neither /tmp nor hidden
 	// files.
 	home, err := os.UserHomeDir()
-	var f *os.File
-	if err == nil {
-		f, err = os.CreateTemp(home, "unibus-*.html") // with mode 0600
-	}
 	if err != nil {
-		s.console.Infof("cannot open a browser automatically: %v", err)
-		return
+		return err
 	}
-	defer os.Remove(f.Name()) //nolint:errcheck // the link in it has expired
-	if err = redirectPage.Execute(f, link); err == nil {
-		err = f.Close()
+	page, err := os.CreateTemp(home, "unibus-*.html") // with mode 0600
+	if err != nil {
+		return err
+	}
+	defer os.Remove(page.Name()) //nolint:errcheck // the link in it has expired
+	if err := errors.Join(redirectPage.Execute(page, link), page.Close()); err != nil {
+		return err
 	}
 
-	// Start the opener in the background.
-	openerExited := make(chan error, 1)
-	if err == nil {
-		browser := exec.CommandContext(context.WithoutCancel(ctx), opener[0], append(opener[1:], f.Name())...)
-		// Ctrl-C must not reach the browser, which may be showing other pages too.
-		procgroup.Detach(browser)
-		if err = browser.Start(); err == nil {
-			go func() { openerExited <- browser.Wait() }()
+	browser := exec.CommandContext(context.WithoutCancel(ctx), opener[0], append(opener[1:], page.Name())...)
+	procgroup.Detach(browser) // Ctrl-C must not reach the browser, which may be showing other pages too
+	if err := browser.Start(); err != nil {
+		return err
+	}
+
+	// The browser may read the page long after the opener has exited, so only a failure ends the wait.
+	failed := make(chan error, 1)
+	go func() {
+		if err := browser.Wait(); err != nil {
+			failed <- err
 		}
+	}()
+	select {
+	case err := <-failed:
+		return err
+	case <-time.After(loginLinkTTL):
+		return nil
+	case <-ctx.Done():
+		return nil
 	}
-
-	// The browser may read the file long after the opener has exited. So a successful exit doesn't end the wait: err
-	// stays nil, and the loop goes round again. Only an error leaves the loop, or skips it.
-	for expired := time.After(loginLinkTTL); err == nil; {
-		select {
-		case err = <-openerExited:
-		case <-expired:
-			return
-		case <-ctx.Done():
-			return
-		}
-	}
-
-	// Writing the file, starting the opener or the opener itself has failed.
-	s.console.Infof("cannot open a browser automatically: %s", wording.OneLine(fmt.Sprint(err)))
 }

@@ -120,24 +120,7 @@ func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time
 	view.HasNoQuorum = view.Down || verdict.LacksQuorum()
 	view.Summary, view.ShortSummary = summarize(verdict)
 
-	// A node's first problem is shown as its failure, unless it is only a warning. Everything else is listed after the
-	// failures.
-	var warnings []problem
-	for _, n := range nodeVerdicts {
-		view.Nodes = append(view.Nodes, newNodeStatus(n))
-		for i, p := range n.Problems {
-			switch {
-			case p.Kind == nodes.ProblemCopying:
-				warnings = append(warnings, describeCopying(p))
-			case i == 0 && p.Kind != nodes.ProblemWarning:
-				view.Problems = append(view.Problems, describeFailure(n, p))
-			default:
-				shown := describeWarning(n.Name, p)
-				shown.Warn = p.Severity != condition.Critical
-				warnings = append(warnings, shown)
-			}
-		}
-	}
+	warnings := view.addNodes(nodeVerdicts)
 
 	// Explain cluster-wide failures as such.
 	downCount := len(verdict.NodesIn(nodes.Down))
@@ -160,6 +143,27 @@ func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time
 	view.Problems = append(view.Problems, warnings...)
 	view.setMetrics(nodeVerdicts, now)
 	return view
+}
+
+// addNodes adds each node's status. A node's first problem is shown as its failure, unless it is only a warning. All other
+// problems are returned, to be listed after the failures.
+func (v *clusterView) addNodes(nodeVerdicts []nodes.NodeVerdict) (warnings []problem) {
+	for _, n := range nodeVerdicts {
+		v.Nodes = append(v.Nodes, newNodeStatus(n))
+		for i, p := range n.Problems {
+			switch {
+			case p.Kind == nodes.ProblemCopying:
+				warnings = append(warnings, describeCopying(p))
+			case i == 0 && p.Kind != nodes.ProblemWarning:
+				v.Problems = append(v.Problems, describeFailure(n, p))
+			default:
+				shown := describeWarning(n.Name, p)
+				shown.Warn = p.Severity != condition.Critical
+				warnings = append(warnings, shown)
+			}
+		}
+	}
+	return warnings
 }
 
 // addLoginFailure puts the loss of all auth services first. By itself, each node reports only a warning

@@ -12,25 +12,34 @@ import (
 // loadAllPages calls load for every page of a list of streams or consumers, and returns all entries with the revision
 // of their statistics. New statistics change the order of the list, so it starts again if they arrive between two
 // pages.
-func loadAllPages[T any](
-	q bus.AppFiguresQuery, load func(bus.AppFiguresQuery) (page []T, total int, revision string, err error),
-) (all []T, revision string, err error) {
+func loadAllPages[T any](q bus.AppFiguresQuery, load pageLoader[T]) ([]T, string, error) {
 	q.Limit = bus.MaxAppFigures
-	err = loadUntilConsistent(func() (isConsistent bool, err error) {
-		all = []T{}
-		isConsistent = true
-		for {
-			q.Offset = len(all)
-			page, total, pageRevision, err := load(q)
-			isConsistent = isConsistent && (q.Offset == 0 || pageRevision == revision)
-			revision = pageRevision
-			all = append(all, page...)
-			if err != nil || len(page) == 0 || len(all) >= total {
-				return isConsistent, err
-			}
+	for attempt := 1; ; attempt++ {
+		all, revisions, err := loadEachPage(q, load)
+		last := revisions[len(revisions)-1]
+		isConsistent := len(slices.Compact(revisions)) == 1
+		if err != nil || isConsistent || attempt == maxLoadAttempts {
+			return all, last, err
 		}
-	})
-	return all, revision, err
+	}
+}
+
+// pageLoader loads one page of a list. It also returns the length of the list and the revision of its statistics.
+type pageLoader[T any] = func(bus.AppFiguresQuery) (page []T, total int, revision string, err error)
+
+// loadEachPage reads a list once from beginning to end. It returns the entries, and the revision of each page, of which
+// there is at least one.
+func loadEachPage[T any](q bus.AppFiguresQuery, load pageLoader[T]) (all []T, revisions []string, err error) {
+	all = []T{}
+	for {
+		q.Offset = len(all)
+		page, total, revision, err := load(q)
+		all = append(all, page...)
+		revisions = append(revisions, revision)
+		if err != nil || len(page) == 0 || len(all) >= total {
+			return all, revisions, err
+		}
+	}
 }
 
 // sortOrder is the column by which the user has sorted a table.
@@ -46,7 +55,10 @@ func (s *server) loadSortedConsumers(ctx context.Context, q bus.AppFiguresQuery,
 		list, err := s.API.AppConsumers(ctx, q)
 		return list.Consumers, list.Total, list.Revision, err
 	})
-	if err = cmp.Or(err, sortConsumers(all, order)); err != nil {
+	if err != nil {
+		return consumerPage{}, err
+	}
+	if err := sortConsumers(all, order); err != nil {
 		return consumerPage{}, err
 	}
 

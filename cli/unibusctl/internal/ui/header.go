@@ -162,26 +162,32 @@ func (s *server) loadRoomPage(ctx context.Context, id bus.RoomID) (any, error) {
 	}
 
 	if detail.Encrypted && s.Bus.Keys != nil {
-		keyStatus, err := s.Bus.Keys.RoomStatus(ctx, id)
-		page.Fingerprint = keyStatus.Number // the fingerprint that members compare
-		page.HasKey = keyStatus.HasKey
-		nameOf := func(k bus.UserKey) string {
-			i := slices.IndexFunc(detail.Members, func(m bus.MemberInfo) bool { return m.SignPub == k })
-			if i < 0 { // an admin need not be a member
-				return k.NKey()
-			}
-			return detail.Members[i].DisplayName()
-		}
-
-		// List the owners whom admins have appointed since the members last compared the room's fingerprint.
-		for _, a := range keyStatus.Appointed {
-			page.Appointed = append(page.Appointed, ownerAppointment{a.At, nameOf(a.Owner), nameOf(a.Admin)})
-		}
-
-		page.VerifyCommand = bus.Command("unibusctl room verify %s --yes", string(id))
-		if err != nil {
-			page.KeyError = wording.Printable(err.Error())
-		}
+		s.addKeyStatus(ctx, id, &page)
 	}
 	return page, nil
+}
+
+// addKeyStatus adds the status of an encrypted room's key to its page. A failure is shown on the page.
+func (s *server) addKeyStatus(ctx context.Context, id bus.RoomID, page *roomPage) {
+	status, err := s.Bus.Keys.RoomStatus(ctx, id)
+	if err != nil {
+		page.KeyError = wording.Printable(err.Error())
+	}
+	page.Fingerprint = status.Number // the fingerprint that members compare
+	page.HasKey = status.HasKey
+	page.VerifyCommand = bus.Command("unibusctl room verify %s --yes", string(id))
+
+	// List the owners whom admins have appointed since the members last compared the room's fingerprint.
+	for _, a := range status.Appointed {
+		page.Appointed = append(page.Appointed, ownerAppointment{a.At, nameAmong(page.Members, a.Owner), nameAmong(page.Members, a.Admin)})
+	}
+}
+
+// nameAmong returns the display name of the member with this key, or else the key.
+func nameAmong(members []bus.MemberInfo, key bus.UserKey) string {
+	i := slices.IndexFunc(members, func(m bus.MemberInfo) bool { return m.SignPub == key })
+	if i < 0 { // an admin need not be a member
+		return key.NKey()
+	}
+	return members[i].DisplayName()
 }

@@ -117,7 +117,8 @@ func previewPermissions(_ context.Context, _ *server, in permissionsRequest) (an
 		// permissions.For fills in the placeholders, but it also renames any inbox after the user. That is right only
 		// if the form asks for the placeholder inbox (bus.PrivateInbox). Otherwise put the form's inbox back: a user
 		// who was renamed from bob to rob still has bob's.
-		if permissions = permissions.For(username); inboxInForm != bus.PrivateInbox {
+		permissions = permissions.For(username)
+		if inboxInForm != bus.PrivateInbox {
 			permissions.Inbox = inboxInForm
 		}
 	}
@@ -146,10 +147,11 @@ func editPermissions(ctx context.Context, s *server, in editPermissionsRequest) 
 	}
 
 	query := bus.GrantQuery{Account: in.Account, User: in.User}
-	switch grants, err := s.API.Grants(ctx, query); {
-	case err != nil:
+	before, err := s.API.Grants(ctx, query)
+	if err != nil {
 		return edited, err
-	case len(grants) != 1 || grants[0].String() != in.Shown:
+	}
+	if len(before) != 1 || before[0].String() != in.Shown {
 		return edited, bus.E(bus.Conflict, "nothing was saved, because this user's access has changed or ended since you opened the form").
 			WithHint("close the form, and check the user's current permissions")
 	}

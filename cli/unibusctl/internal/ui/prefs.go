@@ -250,10 +250,10 @@ func (p *prefsStore) save() error {
 
 	_ = p.load() // a missing or corrupt file is simply rewritten
 	data, err := json.Marshal(p.prefsFile)
-	if err == nil {
-		err = localfile.Replace(p.path, data, 0o600)
-	}
 	if err != nil {
+		return err
+	}
+	if err := localfile.Replace(p.path, data, 0o600); err != nil {
 		return fmt.Errorf("cannot save the record of which messages you have read: %w", err)
 	}
 

@@ -143,25 +143,7 @@ func newRoomManager(s *server) *roomManager {
 // user's identity is permanently rejected.
 func (rm *roomManager) run(ctx context.Context, cfg client.DialConfig) error {
 	ctx, cancel := context.WithCancelCause(ctx)
-	cfg.OnStatus = func(s client.Status) {
-		rm.mu.Lock()
-		rm.status = s
-		rm.statusChangedAt = rm.server.now()
-		rm.mu.Unlock()
-		rm.server.dataChanged.notify()
-		rm.syncNeeded.notify()
-		if s == client.Revoked {
-			cancel(messaging.RevokedError())
-		}
-	}
-	cfg.OnRooms = func([]bus.RoomGrant) { rm.server.accessChanged.notify(); rm.syncNeeded.notify() }
-	cfg.OnInvited = func(bus.RoomInvitation) { rm.syncNeeded.notify() }
-	cfg.OnMissed = func(id bus.RoomID, reason error) {
-		rm.recordMissed(id, reason)
-		if bus.CodeOf(reason) == bus.Conflict { // the room was restored from a backup
-			rm.resubscribe(id)
-		}
-	}
+	rm.setCallbacks(&cfg, cancel)
 
 	var workers sync.WaitGroup
 	defer workers.Wait()
@@ -169,17 +151,9 @@ func (rm *roomManager) run(ctx context.Context, cfg client.DialConfig) error {
 	workers.Go(func() { rm.processPending(ctx) })
 	workers.Go(func() { rm.replayOlderAlerts(ctx) })
 	workers.Go(func() {
-		conn, err := client.Dial(ctx, cfg)
-		if err != nil {
+		if err := rm.stayConnected(ctx, cfg); err != nil {
 			cancel(err)
-			return
 		}
-		rm.mu.Lock()
-		rm.conn = conn
-		rm.mu.Unlock()
-		rm.syncNeeded.notify()
-		<-ctx.Done()
-		conn.Close()
 	})
 
 	tick := time.NewTicker(roomSyncInterval)
@@ -200,12 +174,53 @@ func (rm *roomManager) run(ctx context.Context, cfg client.DialConfig) error {
 		case <-retry:
 		case <-tick.C:
 		case <-ctx.Done():
-			if busErr := new(bus.Error); errors.As(context.Cause(ctx), &busErr) {
+			if busErr, ok := errors.AsType[*bus.Error](context.Cause(ctx)); ok {
 				return busErr
 			}
 			return nil
 		}
 	}
+}
+
+// setCallbacks makes the connection report its status, and changes to the user's rooms, to rm. It calls stop if the
+// user is revoked.
+func (rm *roomManager) setCallbacks(cfg *client.DialConfig, stop context.CancelCauseFunc) {
+	cfg.OnStatus = func(s client.Status) {
+		rm.mu.Lock()
+		rm.status = s
+		rm.statusChangedAt = rm.server.now()
+		rm.mu.Unlock()
+		rm.server.dataChanged.notify()
+		rm.syncNeeded.notify()
+		if s == client.Revoked {
+			stop(messaging.RevokedError())
+		}
+	}
+	cfg.OnRooms = func([]bus.RoomGrant) { rm.server.accessChanged.notify(); rm.syncNeeded.notify() }
+	cfg.OnInvited = func(bus.RoomInvitation) { rm.syncNeeded.notify() }
+	cfg.OnMissed = func(id bus.RoomID, reason error) {
+		rm.recordMissed(id, reason)
+		if bus.CodeOf(reason) == bus.Conflict { // the room was restored from a backup
+			rm.resubscribe(id)
+		}
+	}
+}
+
+// stayConnected connects to NATS, and keeps the connection in rm.conn until ctx is canceled.
+func (rm *roomManager) stayConnected(ctx context.Context, cfg client.DialConfig) error {
+	conn, err := client.Dial(ctx, cfg)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+
+	rm.mu.Lock()
+	rm.conn = conn
+	rm.mu.Unlock()
+	rm.syncNeeded.notify()
+
+	<-ctx.Done()
+	return nil
 }
 
 // hasRoomsToRetry reports whether subscribing to a room has failed with an error that may be temporary.
@@ -523,28 +538,9 @@ func (rm *roomManager) cachedHistory(r *room) []message {
 // were sent.
 func (rm *roomManager) loadHistory(ctx context.Context, r *room, beforeSeq uint64) (page []message, more bool, err error) {
 	var stored []client.Message
-
-	// For the newest page, a single query is usually enough.
 	if beforeSeq == 0 {
-		stored, err = r.History(ctx, client.MessageQuery{Newest: true, Limit: pageSize})
-		more = len(stored) > 0 && stored[0].Seq > 1
-
-		// If that finds nothing readable, the newest messages may all have been deleted. Then set beforeSeq to the end
-		// of the room, which starts the backward search below.
-		if err == nil && len(stored) == 0 {
-			var newestAt time.Time
-
-			// Cursor returns the end of the room, and the time of the newest message if that still exists. If it does
-			// exist, the query omitted it because we can't decrypt it. Older messages can't be decrypted either, so
-			// call off the search.
-			if beforeSeq, newestAt, err = r.Cursor(ctx, client.FromNow()); !newestAt.IsZero() {
-				beforeSeq = 0
-			}
-		}
-	}
-
-	// Search backwards from beforeSeq.
-	if err == nil && beforeSeq != 0 {
+		stored, more, err = readNewest(ctx, r)
+	} else {
 		stored, more, err = readBefore(ctx, r.Room, beforeSeq)
 	}
 	if err != nil {
@@ -557,6 +553,31 @@ func (rm *roomManager) loadHistory(ctx context.Context, r *room, beforeSeq uint6
 	}
 	rm.setSenderNames(ctx, r, page)
 	return page, more, nil
+}
+
+// readNewest reads the newest page of a durable room's messages. more is true if there may be older ones.
+func readNewest(ctx context.Context, r *room) (stored []client.Message, more bool, err error) {
+	// A single query is usually enough.
+	stored, err = r.History(ctx, client.MessageQuery{Newest: true, Limit: pageSize})
+	if err != nil {
+		return nil, false, err
+	}
+	if len(stored) > 0 {
+		return stored, stored[0].Seq > 1, nil
+	}
+
+	// The newest messages may all have been deleted, so search backwards from the end of the room.
+	end, newestAt, err := r.Cursor(ctx, client.FromNow())
+	if err != nil {
+		return nil, false, err
+	}
+
+	// The newest message has a time only if it still exists. Then the query omitted it because we can't decrypt it,
+	// and older messages can't be decrypted either.
+	if !newestAt.IsZero() || end == 0 {
+		return nil, false, nil
+	}
+	return readBefore(ctx, r.Room, end)
 }
 
 // loadAround reads one page of a durable room's messages that includes targetSeq, with about lead older messages for

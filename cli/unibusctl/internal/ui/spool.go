@@ -31,14 +31,20 @@ func newSpoolFile(body io.Reader, key []byte) (*spoolFile, error) {
 	_ = os.Remove(f.Name()) // fails on Windows while the file is open, so close tries again
 
 	s := &spoolFile{file: f, key: block}
-	if _, err = io.Copy(cipher.StreamWriter{S: s.stream(), W: f}, body); err == nil {
-		_, err = s.Seek(0, io.SeekStart)
-	}
-	if err != nil {
+	if err := s.fill(body); err != nil {
 		s.close()
 		return nil, fmt.Errorf("cannot buffer the upload: %w", err)
 	}
 	return s, nil
+}
+
+// fill encrypts body into the file, and goes back to its start.
+func (s *spoolFile) fill(body io.Reader) error {
+	if _, err := io.Copy(cipher.StreamWriter{S: s.stream(), W: s.file}, body); err != nil {
+		return err
+	}
+	_, err := s.Seek(0, io.SeekStart)
+	return err
 }
 
 // stream returns a new cipher stream for the file, positioned at its start. A zero IV is safe, because each file has its own

@@ -148,15 +148,9 @@ func ReadRecipients(keys []string, file string) ([]age.Recipient, error) {
 // runBackupCreate implements `backup create`. It writes a backup that is encrypted for recipients, prunes old backups,
 // and records the new one in the cluster. If a node fails midway, it starts over on new connections.
 func runBackupCreate(ctx context.Context, a *cmdutil.App, o backupCreateOptions, recipients []age.Recipient) (err error) {
-	// Log in, and sign the backup, with the membership service's key if it was given, or else with the operator's.
-	seedPath := o.membershipSeed
-	dialCluster := cmdutil.DialMembership(a, o.membershipSeed)
-	if seedPath == "" {
-		if err := cmdutil.RequireDirect(a); err != nil {
-			return err
-		}
-		seedPath = a.Settings.OpsSeed
-		dialCluster = a.Endpoints().DialOps
+	seedPath, dialCluster, err := backupLogin(a, o.membershipSeed)
+	if err != nil {
+		return err
 	}
 
 	// If the backup includes the messages or files of rooms, find the key for the separate NATS account that stores
@@ -196,11 +190,13 @@ func runBackupCreate(ctx context.Context, a *cmdutil.App, o backupCreateOptions,
 
 		summary, err := backup.Create(ctx, destination, live.View, rooms, o.contents, o.accounts, recipients, audit.SeedSigner(seedPath))
 		mayHaveOutput = err == nil || destination.Stdout != nil // a failed attempt may leave partial output on stdout
-		if err == nil && o.keepCount > 0 {
-			summary.Removed, err = backup.Prune(o.dir, o.keepCount, summary.File, a.Now())
-		}
 		if err != nil {
 			return err
+		}
+		if o.keepCount > 0 {
+			if summary.Removed, err = backup.Prune(o.dir, o.keepCount, summary.File, a.Now()); err != nil {
+				return err
+			}
 		}
 
 		auditBackup(ctx, a, live, summary, o.membershipSeed != "" /* isMembershipKey */)
@@ -213,6 +209,18 @@ func runBackupCreate(ctx context.Context, a *cmdutil.App, o backupCreateOptions,
 		}
 		return cmp.Or(printBackup(a, summary, "wrote"), summary.IncompleteError())
 	})
+}
+
+// backupLogin returns the key with which to log in and to sign a backup, and a function that connects with it. That is
+// the membership service's key if membershipSeed is set, or else the operator's.
+func backupLogin(a *cmdutil.App, membershipSeed string) (seedPath string, dial dialFunc, err error) {
+	if membershipSeed != "" {
+		return membershipSeed, cmdutil.DialMembership(a, membershipSeed), nil
+	}
+	if err := cmdutil.RequireDirect(a); err != nil {
+		return "", nil, err
+	}
+	return a.Settings.OpsSeed, a.Endpoints().DialOps, nil
 }
 
 // printBackup prints a backup's summary and any warnings about its contents. verb says what was done, such as "wrote".

@@ -222,14 +222,7 @@ func (b *BackupSetup) StoreSecrets(secretsDir string) (string, error) {
 func ensureBackupKey(secretsDir string) (string, error) {
 	path := filepath.Join(secretsDir, nodeconf.BackupKeyFile)
 	if !localfile.Exists(path) {
-		key, err := age.GenerateHybridIdentity()
-		if err == nil {
-			err = os.MkdirAll(secretsDir, 0o700)
-		}
-		if err == nil {
-			err = localfile.Create(path, []byte(key.String()+"\n"), 0o600)
-		}
-		if err != nil {
+		if err := createBackupKey(path); err != nil {
 			return "", fmt.Errorf("cannot create the backup key: %w", err)
 		}
 	}
@@ -245,6 +238,17 @@ func ensureBackupKey(secretsDir string) (string, error) {
 		return key.Recipient().String(), nil
 	}
 	return "", bus.E(bus.Invalid, "key file %s contains a type of age key that isn't supported for backups", path)
+}
+
+func createBackupKey(path string) error {
+	key, err := age.GenerateHybridIdentity()
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return err
+	}
+	return localfile.Create(path, []byte(key.String()+"\n"), 0o600)
 }
 
 func backupDeclareCommand(a *cmdutil.App) *cli.Command {
@@ -340,12 +344,16 @@ func (b *BackupSetup) testDestinationAndSaveSecrets(ctx context.Context, a *cmdu
 // editInventory stores the upload credentials and updates the backup settings in file. It changes only the settings
 // that the flags specify. If backups weren't scheduled before, it also creates the backup key and turns them on.
 func (b *BackupSetup) editInventory(file *inventory.File, before inventory.BackupSettings, secretsDir string) error {
-	_, err := b.StoreSecrets(secretsDir)
-	if err == nil && b.UploadsOffsite() {
-		err = file.SetOtherSite(b.applyTo(before)) // the off-site destination, upload command and credentials
-	}
-	if err != nil || before.IsDeclared() {
+	if _, err := b.StoreSecrets(secretsDir); err != nil {
 		return err
+	}
+	if b.UploadsOffsite() {
+		if err := file.SetOtherSite(b.applyTo(before)); err != nil { // the off-site destination, upload command and credentials
+			return err
+		}
+	}
+	if before.IsDeclared() {
+		return nil
 	}
 
 	recipient, err := ensureBackupKey(secretsDir)

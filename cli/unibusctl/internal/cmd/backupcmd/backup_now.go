@@ -160,22 +160,33 @@ func (v *verifiedBackups) backUpNode(ctx context.Context, a *cmdutil.App, h *rem
 			return err
 		}
 
-		stored, err := h.NewestBackup(ctx)
-		if err == nil && keys != nil {
-			err = verifyStoredBackup(ctx, stored, secretsDir, keys)
-		}
+		verified, err := verifyNewestBackup(ctx, h, secretsDir, keys)
 		if err != nil {
 			return fmt.Errorf("cannot verify the backup on node %s: %w", h.Name, err)
 		}
-
-		// The last field says whether decryption was tested.
-		v.Backups = append(v.Backups, verifiedBackup{h.Name, stored.Path, stored.Size, keys != nil})
+		v.Backups = append(v.Backups, verified)
 	}
 
 	if !v.Offsite {
 		return nil
 	}
 	return h.RunBackupJob(ctx, remote.BackupJobStateNow)
+}
+
+// verifyNewestBackup finds the newest backup on a node, and tests decrypting it if there are keys.
+func verifyNewestBackup(ctx context.Context, h *remote.Host, secretsDir string, keys []age.Identity) (verifiedBackup, error) {
+	stored, err := h.NewestBackup(ctx)
+	if err != nil {
+		return verifiedBackup{}, err
+	}
+
+	canDecrypt := keys != nil
+	if canDecrypt {
+		if err := verifyStoredBackup(ctx, stored, secretsDir, keys); err != nil {
+			return verifiedBackup{}, err
+		}
+	}
+	return verifiedBackup{h.Name, stored.Path, stored.Size, canDecrypt}, nil
 }
 
 // readBackupKeys returns the age private keys in all backup*.key files in secretsDir. There can be several, because a

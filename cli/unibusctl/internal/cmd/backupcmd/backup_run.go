@@ -89,11 +89,7 @@ func (j *backupJob) load(a *cmdutil.App) (err error) {
 		return err
 	}
 
-	data, err := os.ReadFile(filepath.Join(j.credentialsDir, path.Base(remote.OffsiteSecretsFile)))
-	if err == nil {
-		err = json.Unmarshal(data, &j.secrets)
-	}
-	if err != nil {
+	if err := j.readSecrets(); err != nil {
 		return fmt.Errorf("cannot read the credentials for uploading backups: %w", err)
 	}
 
@@ -109,10 +105,20 @@ func (j *backupJob) load(a *cmdutil.App) (err error) {
 		}
 	}
 
-	if j.appliedFiles, err = readAppliedFiles(j.appliedPath); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	j.appliedFiles, err = readAppliedFiles(j.appliedPath)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		a.WarnAlways("backups won't include nodes.env until you next run unibusctl cluster apply: %v", err)
 	}
 	return nil
+}
+
+// readSecrets reads the upload credentials into j.secrets.
+func (j *backupJob) readSecrets() error {
+	data, err := os.ReadFile(filepath.Join(j.credentialsDir, path.Base(remote.OffsiteSecretsFile)))
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(data, &j.secrets)
 }
 
 // readAppliedFiles returns the contents of nodes.env and nats.conf, by name, from a node's record of what was last

@@ -228,18 +228,23 @@ func openRestorableBackup(ctx context.Context, a *cmdutil.App, source backupSour
 	}
 
 	opened.Restorable, err = source.open(ctx, a, opened.catalog)
-	if err == nil && source.wanted == (backup.Wanted{}) {
+	if err != nil {
+		opened.Close()
+		return opened, err
+	}
+	if source.wanted == (backup.Wanted{}) {
 		if missing := opened.Lacks(source.wanted); missing != "" { // a search would have passed it over, so the user has named it
 			a.WarnAlways("this is not a complete backup: %s", missing)
 		}
 	}
-	if err == nil && source.statePath != "" {
-		err = opened.overlayState(ctx, a, source)
+
+	if source.statePath != "" {
+		if err := opened.overlayState(ctx, a, source); err != nil {
+			opened.Close()
+			return opened, err
+		}
 	}
-	if err != nil {
-		opened.Close()
-	}
-	return opened, err
+	return opened, nil
 }
 
 // open opens and verifies the backup that s specifies: a local file, or else one from catalog.

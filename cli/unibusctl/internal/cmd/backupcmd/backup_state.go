@@ -110,15 +110,9 @@ func runBackupState(ctx context.Context, a *cmdutil.App, o backupStateOptions, r
 		}
 	}
 
-	// Log in, and sign the backup, with the membership service's key if it was given, or else with the operator's.
-	seed := o.membershipSeed
-	dial := cmdutil.DialMembership(a, o.membershipSeed)
-	if seed == "" {
-		if err := cmdutil.RequireDirect(a); err != nil {
-			return err
-		}
-		seed = a.Settings.OpsSeed
-		dial = a.Endpoints().DialOps
+	seed, dial, err := backupLogin(a, o.membershipSeed)
+	if err != nil {
+		return err
 	}
 
 	ctx, cancel := a.WithTimeout(ctx, stateReadTimeout+o.command.Timeout)
@@ -161,13 +155,15 @@ func runBackupState(ctx context.Context, a *cmdutil.App, o backupStateOptions, r
 	if live != nil {
 		live.Close()
 	}
-	if err == nil && result.Copied && o.afterUpload != nil {
-		err = o.afterUpload()
-	}
 	if err != nil {
 		return err
 	}
 
+	if result.Copied && o.afterUpload != nil {
+		if err := o.afterUpload(); err != nil {
+			return err
+		}
+	}
 	return printStateBackup(a, result)
 }
 
@@ -198,13 +194,16 @@ func dialWhenReady(ctx context.Context, dial func(context.Context) (*nats.Conn, 
 // until the next run.
 func disableStateBackups(ctx context.Context, a *cmdutil.App, cursors backup.CursorStore) error {
 	cursor, err := cursors.Load(ctx)
-	if err == nil && cursor.Enabled() {
-		cursor.Disabled = true
-		cursor.PendingSince = time.Time{} // no change is waiting to be uploaded any more
-		_, err = cursors.Store(ctx, cursor)
-	}
 	if err != nil {
 		return err
+	}
+
+	if cursor.Enabled() {
+		cursor.Disabled = true
+		cursor.PendingSince = time.Time{} // no change is waiting to be uploaded any more
+		if _, err := cursors.Store(ctx, cursor); err != nil {
+			return err
+		}
 	}
 	return a.PrintResult(map[string]bool{"disabled": true}, "state backups are disabled until a timer runs again; no alert watches them")
 }

@@ -77,35 +77,48 @@ func RestoreCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(source.fileArg()),
 		Action: func(c *cli.Context) error {
 			source.wanted = backup.Wanted{Room: room, Account: account, Stream: onlyStream}
+			if err := checkRestoreFlags(c, source, o); err != nil {
+				return err
+			}
+
 			switch {
-			case source.path == "" && source.wanted == backup.Wanted{}:
-				return &clierr.UsageError{
-					Problem: "FILE is missing: specify a backup, or choose what to restore with --account NAME --stream NAME, or --room ROOM",
-					Next:    "unibusctl restore --help; for a lost cluster: unibusctl recovery restore --help",
-				}
-			case c.IsSet("stream") && !c.IsSet("account"):
-				return clierr.Usagef("--stream must be used with --account")
-			case c.IsSet("as") && (onlyStream == "" || o.Accounts.As == onlyStream):
-				return clierr.Usagef("--as needs --stream, and the two names must differ: --as restores a copy of that stream under a new name")
 			case c.IsSet("account"):
-				for _, other := range []string{"room", "merge", "revoked", "ignore-backup", "revive-tokens", "state-backup", "skip-account", "without-messages"} {
-					if c.IsSet(other) {
-						return clierr.Usagef("--account restores the streams of one account and nothing else, so it can't be combined with --%s", other)
-					}
-				}
 				return runRestoreAccount(c.Context, a, source, account, onlyStream, o)
-			case c.IsSet("room") && (o.Merge || o.IsGiven):
-				return clierr.Usagef("--room doesn't restore users, so it can't be combined with --merge or --revoked")
-			case c.IsSet("room") && c.IsSet("revive-tokens"):
-				return clierr.Usagef("--room doesn't restore users, so it can't be combined with --revive-tokens")
-			case c.IsSet("room") && (source.statePath != "" || len(o.Ignored) > 0):
-				return clierr.Usagef("--room doesn't restore users, so it can't be combined with --state-backup or --ignore-backup")
 			case c.IsSet("room"):
 				return runRestoreRoom(c.Context, a, source, room, o, busSeed)
 			}
 			return runRestore(c.Context, a, source, o, busSeed)
 		},
 	}
+}
+
+// checkRestoreFlags returns a usage error if the flags of `restore` don't fit together.
+func checkRestoreFlags(c *cli.Context, source backupSource, o backup.Options) error {
+	onlyStream := source.wanted.Stream
+	switch {
+	case source.path == "" && source.wanted == backup.Wanted{}:
+		return &clierr.UsageError{
+			Problem: "FILE is missing: specify a backup, or choose what to restore with --account NAME --stream NAME, or --room ROOM",
+			Next:    "unibusctl restore --help; for a lost cluster: unibusctl recovery restore --help",
+		}
+	case c.IsSet("stream") && !c.IsSet("account"):
+		return clierr.Usagef("--stream must be used with --account")
+	case c.IsSet("as") && (onlyStream == "" || o.Accounts.As == onlyStream):
+		return clierr.Usagef("--as needs --stream, and the two names must differ: --as restores a copy of that stream under a new name")
+	case c.IsSet("account"):
+		for _, other := range []string{"room", "merge", "revoked", "ignore-backup", "revive-tokens", "state-backup", "skip-account", "without-messages"} {
+			if c.IsSet(other) {
+				return clierr.Usagef("--account restores the streams of one account and nothing else, so it can't be combined with --%s", other)
+			}
+		}
+	case c.IsSet("room") && (o.Merge || o.IsGiven):
+		return clierr.Usagef("--room doesn't restore users, so it can't be combined with --merge or --revoked")
+	case c.IsSet("room") && c.IsSet("revive-tokens"):
+		return clierr.Usagef("--room doesn't restore users, so it can't be combined with --revive-tokens")
+	case c.IsSet("room") && (source.statePath != "" || len(o.Ignored) > 0):
+		return clierr.Usagef("--room doesn't restore users, so it can't be combined with --state-backup or --ignore-backup")
+	}
+	return nil
 }
 
 // runRestore restores a whole backup into the cluster, after asking for confirmation, and prints the report.
@@ -130,17 +143,9 @@ func runRestore(ctx context.Context, a *cmdutil.App, source backupSource, o back
 		return err
 	}
 
-	// Find that key if the backup has room data. If there is no key, busSeedPath ends up empty.
-	if !opened.HasRoomData() {
-		busSeedPath = "" // not needed
-	} else if busSeedPath, err = cmdutil.FindBusSeed(busSeedPath, a.Settings.OpsSeed, skipRoomDataHint); err != nil {
-		// The key is missing. That is fatal if messages or files are to be restored, and otherwise only a warning.
-		if o.Contents.Any() {
-			return err
-		}
-		a.Infof("WARNING: key file %s is missing, so archived rooms get no stream for storing their messages in this restore. Future "+
-			"backups need those streams. To create them, pass the key with --bus-seed FILE.",
-			cmdutil.MembershipBusSeedFile)
+	busSeedPath, err = findRestoreBusSeed(a, opened, o.Contents, busSeedPath)
+	if err != nil {
+		return err
 	}
 
 	cmdutil.WarnOfKnownTokens(a, opened.KnownTokens(o, a.Now()))
@@ -165,6 +170,23 @@ func runRestore(ctx context.Context, a *cmdutil.App, source backupSource, o back
 			}
 			return cmp.Or(PrintRestore(a, report), report.StreamsError())
 		})
+}
+
+// findRestoreBusSeed returns the path of the key for room data, where given is the value of --bus-seed. It returns "" if
+// the restore can do without. A missing key is an error only if messages or files are to be restored.
+func findRestoreBusSeed(a *cmdutil.App, opened openedBackup, contents backup.Contents, given string) (string, error) {
+	if !opened.HasRoomData() {
+		return "", nil
+	}
+
+	path, err := cmdutil.FindBusSeed(given, a.Settings.OpsSeed, skipRoomDataHint)
+	if err != nil && !contents.Any() {
+		a.Infof("WARNING: key file %s is missing, so archived rooms get no stream for storing their messages in this restore. Future "+
+			"backups need those streams. To create them, pass the key with --bus-seed FILE.",
+			cmdutil.MembershipBusSeedFile)
+		return path, nil
+	}
+	return path, err
 }
 
 // RestoreInto waits for the cluster's replicas, and then restores a whole backup through the connections live and

@@ -18,7 +18,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/localfile"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -330,30 +329,37 @@ func runClusterRepair(ctx context.Context, a *cmdutil.App, o clusterRepairOption
 	defer nc.Close()
 
 	repair, err := backup.InspectStream(ctx, nc, o.stream)
-	switch {
-	case err != nil: // returned below
-	case o.dryRun:
-		err = diagnoseFrozenStream(ctx, a, nc, repair, o.sysSeed)
-	case o.empty:
-		err = repair.RecreateEmpty(ctx, &a.Console, nc)
-	case o.saveFile == "": // --from
-		err = repair.Recreate(ctx, &a.Console, nc, o.sourceFile, o.reviveTokens, o.statement)
-		if err != nil {
-			for _, t := range repair.Tokens {
-				a.Infof("restoring the stream from its saved copy failed; the copy has %s", cmdutil.DescribeRestoredToken(t))
-			}
-		}
-	default: // --save
-		var reach nodes.Reach
-		if reach, err = cmdutil.EndpointsWithSysSeed(a, o.sysSeed); err == nil {
-			err = repair.SaveAndRecreate(ctx, &a.Console, nc, reach.DialSys, o.saveFile)
-		}
-	}
 	if err != nil {
 		return err
 	}
-
+	if err := repairStream(ctx, a, nc, repair, o); err != nil {
+		return err
+	}
 	return printRepair(a, *repair)
+}
+
+// repairStream diagnoses or recreates an inspected stream, as the flags in o select.
+func repairStream(ctx context.Context, a *cmdutil.App, nc *nats.Conn, repair *backup.Repair, o clusterRepairOptions) error {
+	switch {
+	case o.dryRun:
+		return diagnoseFrozenStream(ctx, a, nc, repair, o.sysSeed)
+	case o.empty:
+		return repair.RecreateEmpty(ctx, &a.Console, nc)
+	case o.saveFile != "":
+		reach, err := cmdutil.EndpointsWithSysSeed(a, o.sysSeed)
+		if err != nil {
+			return err
+		}
+		return repair.SaveAndRecreate(ctx, &a.Console, nc, reach.DialSys, o.saveFile)
+	}
+
+	err := repair.Recreate(ctx, &a.Console, nc, o.sourceFile, o.reviveTokens, o.statement)
+	if err != nil {
+		for _, t := range repair.Tokens {
+			a.Infof("restoring the stream from its saved copy failed; the copy has %s", cmdutil.DescribeRestoredToken(t))
+		}
+	}
+	return err
 }
 
 // diagnoseFrozenStream asks the servers whether a restart may fix a frozen stream (one that is readable, but accepts no

@@ -49,16 +49,18 @@ type Deadline struct {
 }
 
 // ParseDeadline parses s as a duration from now or as an absolute time. It rejects the zero time.
-func (a *App) ParseDeadline(s string) (d Deadline, err error) {
-	d.text = s
-	if d.duration, err = bus.ParseDuration(s); err != nil {
-		d.duration = 0
-		d.at, err = a.parseTimeOrDuration(s, 1) // 1 means the future
+func (a *App) ParseDeadline(s string) (Deadline, error) {
+	d := Deadline{text: s}
+	if duration, err := bus.ParseDuration(s); err == nil {
+		d.duration = duration
+	} else if d.at, err = a.parseTimeOrDuration(s, 1); err != nil { // 1 means the future
+		return d, err
 	}
-	if err == nil && d.duration == 0 && d.at.IsZero() { // the zero time, which applications print for an unset value
-		err = bus.E(bus.Invalid, "%s is in the past", wording.Quote(s))
+
+	if d.duration == 0 && d.at.IsZero() { // the zero time, which applications print for an unset value
+		return d, bus.E(bus.Invalid, "%s is in the past", wording.Quote(s))
 	}
-	return d, err
+	return d, nil
 }
 
 // ParseDeadlineOrNever is like ParseDeadline, but also accepts "never".
@@ -99,9 +101,12 @@ func (d *Deadline) Remaining(ctx context.Context, a *App, b Backend) (time.Durat
 	}
 
 	now, err := fetchClusterTime(ctx, a, b)
-	left := d.at.Sub(now).Round(time.Second)
-	if err == nil && left <= 0 {
-		err = bus.E(bus.Invalid, "--expires %s is in the past", wording.Quote(d.text))
+	if err != nil {
+		return 0, err
 	}
-	return left, err
+	left := d.at.Sub(now).Round(time.Second)
+	if left <= 0 {
+		return 0, bus.E(bus.Invalid, "--expires %s is in the past", wording.Quote(d.text))
+	}
+	return left, nil
 }

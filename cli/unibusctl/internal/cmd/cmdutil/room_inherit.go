@@ -83,14 +83,7 @@ func InheritRooms(ctx context.Context, a *App, m MemberClient) {
 			return
 		}
 
-		results, err := m.Keys.Inherit(ctx, previous)
-		for _, r := range results {
-			a.Infof("%s", DescribeInheritResult(r))
-		}
-		if err == nil {
-			err = FirstRetryableError(results)
-		}
-		if err != nil {
+		if err := inheritFrom(ctx, a, m, previous); err != nil {
 			a.Warn(bus.E(bus.CodeOf(err),
 				"some encrypted rooms could not be transferred from your old key to your new one; your next command will try again: %w", err))
 			return
@@ -101,6 +94,19 @@ func InheritRooms(ctx context.Context, a *App, m MemberClient) {
 	if err := os.Remove(path); err != nil {
 		a.Warn(err)
 	}
+}
+
+// inheritFrom transfers the encrypted rooms of one previous key, and prints each result. It returns an error if trying
+// again may help.
+func inheritFrom(ctx context.Context, a *App, m MemberClient, previous *sig.Identity) error {
+	results, err := m.Keys.Inherit(ctx, previous)
+	for _, r := range results {
+		a.Infof("%s", DescribeInheritResult(r))
+	}
+	if err != nil {
+		return err
+	}
+	return FirstRetryableError(results)
 }
 
 // RotateKey replaces a user's key with newKey, and prints what happens to the user's encrypted rooms. It also updates

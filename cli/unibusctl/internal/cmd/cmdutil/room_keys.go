@@ -58,9 +58,10 @@ type MemberClient struct {
 // NewMemberClient loads the --identity user's key and room keys, and bundles them with api.
 func NewMemberClient(a *App, api *client.Client) (m MemberClient, err error) {
 	m.API = api
-	if m.Id, err = a.Signer(); err == nil {
-		m.Keys, err = NewRoomKeys(a, api, m.Id, trustFile(a))
+	if m.Id, err = a.Signer(); err != nil {
+		return m, err
 	}
+	m.Keys, err = NewRoomKeys(a, api, m.Id, trustFile(a))
 	return m, err
 }
 

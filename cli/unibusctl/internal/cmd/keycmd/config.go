@@ -2,6 +2,7 @@ package keycmd
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -101,73 +102,80 @@ func configRecoverCommand(a *cmdutil.App) *cli.Command {
 			localFlag(&access),
 		},
 		Action: func(c *cli.Context) error {
-			// Find the cluster's files, and check that the inventory lists the node.
 			paths, err := cmdutil.FindClusterFiles(a, target.Files{Inventory: inventoryPath, Secrets: secrets, LocalDir: access.Local})
 			if err != nil {
 				return err
 			}
-			secrets = paths.Secrets
 			access.Local = paths.LocalDir
 
-			inv, err := inventory.Read(paths.Inventory)
+			files, err := downloadSecrets(c.Context, paths.Inventory, access, node)
 			if err != nil {
 				return err
 			}
-			if _, err := inv.Node(node); err != nil {
-				return err
-			}
-			hosts, err := remote.Hosts(inv, access)
-			if err != nil {
-				return err
-			}
-
-			// Download the node's secrets, and its accounts.conf to check the operator keys against.
-			i := slices.IndexFunc(hosts, func(h *remote.Host) bool { return h.Name == node })
-			files, err := hosts[i].Read(c.Context, append(nodeconf.NodeSecretFiles(), nodeconf.AccountsConf)...)
-			if err != nil {
-				return err
-			}
-
-			var recovered []nodeconf.Recovered
-			var unfinishedRotations []string
-
-			// Recover writes the missing keys into the secrets directory. PreserveKeys keeps a copy of any key that
-			// this overwrites. Its bool result, whether any key changed, isn't needed, because recovered has the
-			// details.
-			_, err = PreserveKeys(a, secrets, func() (err error) {
-				recovered, unfinishedRotations, err = nodeconf.ParseNodeSecrets(files).Recover(secrets, a.Rand, force)
-				return err
-			})
-			if err != nil {
-				return err
-			}
-
-			// bus.Command expands the list into one quoted shell word for each secret.
-			if len(unfinishedRotations) > 0 {
-				a.Infof("the rotation of %s was interrupted at an unknown stage. To finish it, run: %s. If the old secret was "+
-					"stolen, rotate it again afterwards.",
-					strings.Join(unfinishedRotations, ", "),
-					bus.Command("unibusctl config rotate %s --stage retire ...", unfinishedRotations))
-			}
-
-			// Each key's State is "kept", "taken" (from the node) or "new" (generated, because nodes don't store it). A
-			// new key has yet to be deployed, and makes the operator's recovery file, a saved copy of all keys,
-			// outdated.
-			if slices.ContainsFunc(recovered, func(r nodeconf.Recovered) bool { return r.State == "new" }) {
-				WarnRecoveryOutdated(a)
-				a.Infof("The servers do not know the new keys yet. Install them with `unibusctl deploy stage ... --yes`. Then, one " +
-					"node at a time, run `systemctl restart unibus-nats unibus-authcallout` followed by " +
-					"`unibusctl cluster wait`.")
-			} else {
-				warnOfUnknownOperatorKeys(a, secrets, files[nodeconf.AccountsConf])
-			}
-
-			return term.PrintRows(&a.Console, map[string]any{"dir": secrets, "node": node, "secrets": recovered}, recovered,
-				table.Row{"secret", "state"}, func(r nodeconf.Recovered) table.Row {
-					return table.Row{r.Secret, r.State}
-				})
+			return recoverSecrets(a, paths.Secrets, node, files, force)
 		},
 	}
+}
+
+// downloadSecrets returns a node's secret files, and its accounts.conf to check the operator keys against.
+func downloadSecrets(ctx context.Context, inventoryPath string, access remote.Access, node string) (map[string][]byte, error) {
+	inv, err := inventory.Read(inventoryPath)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := inv.Node(node); err != nil {
+		return nil, err
+	}
+	hosts, err := remote.Hosts(inv, access)
+	if err != nil {
+		return nil, err
+	}
+
+	i := slices.IndexFunc(hosts, func(h *remote.Host) bool { return h.Name == node })
+	return hosts[i].Read(ctx, append(nodeconf.NodeSecretFiles(), nodeconf.AccountsConf)...)
+}
+
+// recoverSecrets writes the keys that the directory secrets lacks, from the files of a node, and prints what it did with
+// each key. With force, it also replaces keys that differ.
+func recoverSecrets(a *cmdutil.App, secrets, node string, files map[string][]byte, force bool) error {
+	var recovered []nodeconf.Recovered
+	var unfinishedRotations []string
+
+	// Recover writes the missing keys into the secrets directory. PreserveKeys keeps a copy of any key that
+	// this overwrites. Its bool result, whether any key changed, isn't needed, because recovered has the
+	// details.
+	_, err := PreserveKeys(a, secrets, func() (err error) {
+		recovered, unfinishedRotations, err = nodeconf.ParseNodeSecrets(files).Recover(secrets, a.Rand, force)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+
+	// bus.Command expands the list into one quoted shell word for each secret.
+	if len(unfinishedRotations) > 0 {
+		a.Infof("the rotation of %s was interrupted at an unknown stage. To finish it, run: %s. If the old secret was "+
+			"stolen, rotate it again afterwards.",
+			strings.Join(unfinishedRotations, ", "),
+			bus.Command("unibusctl config rotate %s --stage retire ...", unfinishedRotations))
+	}
+
+	// Each key's State is "kept", "taken" (from the node) or "new" (generated, because nodes don't store it). A
+	// new key has yet to be deployed, and makes the operator's recovery file, a saved copy of all keys,
+	// outdated.
+	if slices.ContainsFunc(recovered, func(r nodeconf.Recovered) bool { return r.State == "new" }) {
+		WarnRecoveryOutdated(a)
+		a.Infof("The servers do not know the new keys yet. Install them with `unibusctl deploy stage ... --yes`. Then, one " +
+			"node at a time, run `systemctl restart unibus-nats unibus-authcallout` followed by " +
+			"`unibusctl cluster wait`.")
+	} else {
+		warnOfUnknownOperatorKeys(a, secrets, files[nodeconf.AccountsConf])
+	}
+
+	return term.PrintRows(&a.Console, map[string]any{"dir": secrets, "node": node, "secrets": recovered}, recovered,
+		table.Row{"secret", "state"}, func(r nodeconf.Recovered) table.Row {
+			return table.Row{r.Secret, r.State}
+		})
 }
 
 // warnOfUnknownOperatorKeys warns if the ops or sys key in secretsDir isn't listed in a node's accounts.conf. These

@@ -145,8 +145,18 @@ func (c *clusterInit) run(ctx context.Context) error {
 				"unibusctl deploy start; to create a new cluster, choose another --dir")
 	}
 
-	// The installation saves the cluster's keys in a recovery file. Don't overwrite an existing one, which may hold
-	// other keys, unless we are resuming the run that wrote it.
+	if err := c.checkRecoveryFile(wasInterrupted); err != nil {
+		return err
+	}
+	if err := c.checkHosts(ctx); err != nil {
+		return err
+	}
+	return c.install(ctx, wasInterrupted)
+}
+
+// checkRecoveryFile returns an error if the installation won't be able to save the cluster's keys in a recovery file.
+func (c *clusterInit) checkRecoveryFile(wasInterrupted bool) error {
+	// Don't overwrite an existing file, which may hold other keys, unless we are resuming the run that wrote it.
 	if isResuming := wasInterrupted && install.HasFiles(c.files.Secrets); !isResuming {
 		if err := c.recovery.checkNotExists(c.files); err != nil {
 			return err
@@ -156,19 +166,20 @@ func (c *clusterInit) run(ctx context.Context) error {
 	// If flags say how to encrypt the recovery file, check them now. Otherwise a passphrase is asked for after the
 	// plan.
 	if c.needsRecoveryFile() && (c.recovery.passphraseFile != "" || c.recovery.hasPublicKeys()) {
-		if err := c.recovery.prepare(a); err != nil {
-			return err
-		}
+		return c.recovery.prepare(c.app)
 	}
+	return nil
+}
 
+// checkHosts checks that we have binaries that can run on the hosts, that the hosts and their network suit a cluster,
+// and that the backup destination works.
+func (c *clusterInit) checkHosts(ctx context.Context) error {
 	// Put the planned backup settings into the inventory, so that the checks below allow for them.
 	if c.needsBackupSettings() {
 		c.cluster.Inventory.Backup.Keep = inventory.DefaultBackupKeep
 		c.cluster.Inventory.Backup.Command = c.backups.Command
 	}
 
-	// Check that we have binaries that can run on the hosts, that the hosts and their network suit a cluster, and that
-	// the backup destination works.
 	if err := c.cluster.CheckPrograms(); err != nil {
 		return err
 	}
@@ -177,11 +188,12 @@ func (c *clusterInit) run(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := c.testBackupDestination(ctx); err != nil {
-		return err
-	}
+	return c.testBackupDestination(ctx)
+}
 
-	// Show the plan and, once it is confirmed, install.
+// install shows the plan and, once it is confirmed, runs its steps.
+func (c *clusterInit) install(ctx context.Context, wasInterrupted bool) error {
+	a := c.app
 	steps, err := c.steps()
 	if err != nil {
 		return err
@@ -217,10 +229,11 @@ func (c *clusterInit) loadOrBuildInventory(ctx context.Context) (err error) {
 		if c.cluster.Inventory, err = inventory.Read(c.files.Inventory); err != nil {
 			return err
 		}
-		if err = c.checkExistingInventory(); err == nil {
-			c.app.Infof(progress)
+		if err := c.checkExistingInventory(); err != nil {
+			return err
 		}
-		return err
+		c.app.Infof(progress)
+		return nil
 	}
 
 	if len(c.logins) == 0 {

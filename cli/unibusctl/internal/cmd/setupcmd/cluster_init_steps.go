@@ -24,6 +24,20 @@ type initStep struct {
 	run      func(context.Context) error // safe to repeat, wherever it was interrupted
 }
 
+// runInOrder runs steps and prints their progress, until one fails or ctx is canceled.
+func runInOrder(ctx context.Context, r dialog.Reporter, steps []initStep) error {
+	for i, step := range steps {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		r.Infof("[%d/%d] %s", i+1, len(steps), step.progress)
+		if err := step.run(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // steps returns the installation steps to run, leaving out those that an earlier run is known to have finished.
 func (c *clusterInit) steps() (steps []initStep, err error) {
 	profile, err := clusterProfile(c.app, c.files, c.cluster.Inventory)
@@ -77,18 +91,10 @@ func (c *clusterInit) runSteps(ctx context.Context, steps []initStep) error {
 		return err
 	}
 
-	for i, step := range steps {
-		err := ctx.Err()
-		if err == nil {
-			c.app.Infof("[%d/%d] %s", i+1, len(steps), step.progress)
-			err = step.run(ctx)
-		}
-		if err != nil {
-			c.app.Infof("The installation is not finished. Run the same command again to continue.")
-			return err
-		}
+	if err := runInOrder(ctx, c.app, steps); err != nil {
+		c.app.Infof("The installation is not finished. Run the same command again to continue.")
+		return err
 	}
-
 	return os.Remove(c.unfinishedFile())
 }
 

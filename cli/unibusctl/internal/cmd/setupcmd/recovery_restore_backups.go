@@ -31,7 +31,8 @@ func (r *clusterRestore) openBackups(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if trust.Keys = append(trust.Keys, localKeys.BackupKeys()...); len(trust.Keys) == 0 {
+	trust.Keys = append(trust.Keys, localKeys.BackupKeys()...)
+	if len(trust.Keys) == 0 {
 		return bus.E(bus.NotFound, "the recovery file has no backup key, so the backups can't be decrypted").
 			WithHint("put backup.key into %s", r.files.Secrets)
 	}

@@ -60,10 +60,13 @@ func (r *clusterRestore) progressFile() string {
 // loadProgress reads r.progress from an interrupted run, if there was one.
 func (r *clusterRestore) loadProgress() error {
 	data, err := os.ReadFile(r.progressFile())
-	if err == nil {
-		err = json.Unmarshal(data, &r.progress)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
 	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err != nil {
+		return bus.E(bus.Invalid, "cannot read %s: %w", r.progressFile(), err)
+	}
+	if err := json.Unmarshal(data, &r.progress); err != nil {
 		return bus.E(bus.Invalid, "cannot read %s: %w", r.progressFile(), err)
 	}
 	return nil
@@ -101,7 +104,6 @@ func (r *clusterRestore) writeFilesOnly() error {
 // runSteps rebuilds the cluster, and then prints the result and what the operator must still do. Each step is safe to
 // repeat.
 func (r *clusterRestore) runSteps(ctx context.Context) error {
-	a := r.app
 	steps := []initStep{
 		{progress: "Writing the keys and the inventory", run: r.prepareDirectory},
 		{progress: "Installing", run: r.cluster.Install},
@@ -114,22 +116,19 @@ func (r *clusterRestore) runSteps(ctx context.Context) error {
 		steps = append(steps, initStep{progress: "Making a new backup", run: r.backUp})
 	}
 
-	for i, step := range steps {
-		err := ctx.Err()
-		if err == nil {
-			a.Infof("[%d/%d] %s", i+1, len(steps), step.progress)
-			err = step.run(ctx)
-		}
-		if err != nil {
-			a.Infof("The restore is not finished. Run the same command again to continue.")
-			return err
-		}
+	if err := runInOrder(ctx, r.app, steps); err != nil {
+		r.app.Infof("The restore is not finished. Run the same command again to continue.")
+		return err
 	}
-
 	if err := os.Remove(r.progressFile()); err != nil {
 		return err
 	}
+	return r.reportRestored()
+}
 
+// reportRestored prints the result, and what the operator must still do.
+func (r *clusterRestore) reportRestored() error {
+	a := r.app
 	err := r.printResult("The cluster %s is restored, and you are an admin with the handle %s.", r.cluster.Inventory.Cluster, r.handle)
 	cmdutil.PrintProfileStatus(a, a.Settings.Profile.Name)
 	if r.report == nil || cmdutil.HasWithheldTokens(r.report.Tokens) { // without a report, an earlier run restored the data
