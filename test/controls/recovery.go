@@ -29,8 +29,8 @@ var recoveryControls = []Control{
 	},
 	{
 		"rehearsal-uploads", "a rehearsal uploads its backups to production's destination",
-		[]Edit{{"cli/unibusctl/internal/cmd/setupcmd/recovery_restore_backups.go", `case r.isRehearsal():`, `case false:`}},
-		[]Test{{Dir: "cli/unibusctl/internal/cmd/setupcmd", Name: "TestRehearsalUploadsNothing", WantMessage: "--old-cluster running"}},
+		[]Edit{{"cli/unibusctl/internal/ops/rebuild/backups.go", `case r.IsRehearsal():`, `case false:`}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/rebuild", Name: "TestRehearsalUploadsNothing", WantMessage: "--old-cluster running"}},
 	},
 	{
 		"recovery-handle", "a mistyped handle revokes the key of a colleague",

@@ -74,12 +74,12 @@ func (l *commandLine) expandAlias(word string, rest []string) (argv []string, ok
 		return nil, false
 	}
 
-	// Step 1: A file name: "migrate ./nats.conf" means "migrate plan ./nats.conf".
+	// A file name: "migrate ./nats.conf" means "migrate plan ./nats.conf".
 	if verb := l.syntax.FileVerbs[l.commandPath()]; verb != "" && strings.ContainsAny(word, "./") {
 		return append([]string{verb, word}, rest...), true
 	}
 
-	// Step 2: An alias: "users" means "user list". An alias can have two words, as in "get nodes". A bare alias applies
+	// An alias: "users" means "user list". An alias can have two words, as in "get nodes". A bare alias applies
 	// only if nothing but flags follows it.
 	if len(rest) > 0 && l.syntax.Aliases[l.commandPath(word, rest[0])] != "" {
 		word = word + " " + rest[0]
@@ -93,25 +93,32 @@ func (l *commandLine) expandAlias(word string, rest []string) (argv []string, ok
 		return append(strings.Fields(target), rest...), true
 	}
 
-	// Step 3: Below the top level, a synonym: "room ls" means "room list".
+	// Below the top level, a synonym: "room ls" means "room list".
 	if len(l.path) > 1 {
 		verb := resolveVerb(current, word, rest)
 		return append([]string{verb}, rest...), verb != ""
 	}
 
-	// Step 4: At the top level, a plural: "users" means "user list", and "rooms create ops" means "room create ops".
-	if noun := findNoun(current, word); noun != nil {
-		if (len(rest) == 0 || isFlag(rest[0])) && noun.Command("list") != nil {
+	return expandTopLevel(current, word, rest)
+}
+
+// expandTopLevel works out which command of root the user meant by word, if that is a plural or a verb. It returns the
+// arguments to parse in place of word and rest, or ok == false if nothing fits.
+func expandTopLevel(root *cli.Command, word string, rest []string) (argv []string, ok bool) {
+	// A plural: "users" means "user list", and "rooms create ops" means "room create ops".
+	if noun := findNoun(root, word); noun != nil {
+		hasNoVerb := len(rest) == 0 || isFlag(rest[0])
+		if hasNoVerb && noun.Command("list") != nil {
 			return append([]string{noun.Name, "list"}, rest...), true
 		}
 		return append([]string{noun.Name}, rest...), true
 	}
 
-	// Step 5: The verb first, as in kubectl: "create room ops" means "room create ops".
+	// The verb first, as in kubectl: "create room ops" means "room create ops".
 	if len(rest) == 0 {
 		return nil, false
 	}
-	noun := findNoun(current, rest[0])
+	noun := findNoun(root, rest[0])
 	if noun == nil {
 		return nil, false
 	}

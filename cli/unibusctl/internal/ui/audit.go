@@ -436,61 +436,16 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		e.Detail = ""
 	}
 
-	// Each action has two phrases: one for success, such as "%a revoked %u", and one that completes "%a could not ...",
-	// such as "revoke %u". For an action that isn't in the table, make them up.
-	successAndFailure, known := auditPhrases[r.Action]
-	if !known {
-		action := strings.ReplaceAll(r.Action, "%", "")
-		successAndFailure = [2]string{"%a: " + action, "do " + action}
-		if r.Room != "" {
-			successAndFailure[1] = "see %r" // "alice could not see ops"
-		}
-	}
-
+	successPhrase, failurePhrase := phrasesOf(r)
 	switch {
 	case streamRequests[r.Action] != "": // the deletion or purge of an application's stream
 		e.describeStreamRequest(r, userName)
 	case r.Kind == bus.AuditAttempt, r.Action == "user.encryption_key" && r.Result == "ok":
 		return e, false // an attempt's outcome is shown instead, and every new user publishes a key
-	// Something happened to a node. The detail has the form "NODE: REASON".
 	case r.Kind == bus.AuditNode:
-		node, reason, _ := strings.Cut(wording.Printable(r.Detail), ": ")
-		e.Kind = "node"
-		e.Detail = reason
-		e.Words = []string{"", node, " failed"}
-		switch r.Action {
-		case "node.back":
-			node, _, _ = strings.Cut(node, " ")
-			e.Words = []string{"", node, " recovered"}
-			e.Detail = ""
-		case "node.restarted":
-			e.Words = []string{"", node, " restarted its server"}
-		case "node.emptied":
-			e.Words = []string{"", node, " lost any messages in its single-replica memory streams"}
-		default: // the node did fail, so keep the sentence above
-			e.Kind = "down"
-		}
-	// Logins: an accepted one, then three kinds of rejected ones.
-	case r.Kind == bus.AuditConnect && r.Result == "allow":
-		e.Kind = "connect"
-		e.Detail = ""
-		e.mergeKey = "connect " + r.User
-		setPhrase("%u connected")
-	case r.Kind == bus.AuditConnect && strings.HasSuffix(r.Detail, "calls itself unibus doctor"):
-		e.Kind = "connect"
-		e.mergeKey = "doctor"
-		e.Words = []string{"A health check tried an unknown key, which was refused"}
-		e.Detail = "the client calls itself unibus doctor"
-	case r.Kind == bus.AuditConnect && names[r.User] == "": // merged, because a client can use any number of keys
-		e.Kind = "no" // a denial
-		e.mergeKey = "strangers"
-		e.Words = []string{"Somebody with an unknown key was denied access"}
-		e.Detail = ""
+		e.describeNodeEvent(r)
 	case r.Kind == bus.AuditConnect:
-		e.Kind = "no"
-		e.mergeKey = "deny " + r.User
-		setPhrase("%u was denied access")
-		e.explainRefusal(userName)
+		e.describeLogin(r, userName, names)
 	// Denied or failed requests.
 	case r.Kind == bus.AuditDenial && r.Action == "api":
 		e.Kind = "no"
@@ -503,28 +458,97 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		if r.Actor == admin.Direct {
 			e.deniedUser = "an operator"
 		}
-		setPhrase("%a could not " + successAndFailure[1])
+		setPhrase("%a could not " + failurePhrase)
 		if r.Code == bus.NotFound && e.deniedUser != "" {
 			e.notFoundRoom = r.Room // the caller checks whether this was just a typo
 		}
 		e.Detail = cmp.Or(strings.ReplaceAll(string(r.Code), "_", " "), e.Detail)
 	// A change that succeeded.
 	default:
-		setPhrase(successAndFailure[0])
-		switch r.Action {
-		case "room.rekey", audit.HookCreate, audit.HookRenew, audit.HookRevoke:
-			e.Detail = "" // Detail is a hash, or repeats the sentence
-		case audit.MemberSet, audit.UserAdd, audit.UserSet, audit.InviteCreate:
-			e.Detail = strings.NewReplacer("role ", "as ", " handle ", ", called ").Replace(e.Detail) // "role admin" becomes "as admin", and "handle bob" becomes "called bob"
-		}
 		if r.Action == audit.MemberRemove && r.Actor == r.User {
-			setPhrase("%u left %r")
+			successPhrase = "%u left %r"
 		}
-		if r.Result == "unproven" {
-			e.Detail = strings.TrimSpace(e.Detail + " not confirmed on all nodes")
-		}
+		setPhrase(successPhrase)
+		e.Detail = changeDetail(r, e.Detail)
 	}
 	return e, true
+}
+
+// phrasesOf returns the two phrases of r's action: one for success, such as "%a revoked %u", and one that completes "%a
+// could not ...", such as "revoke %u". For an action that isn't in the table, it makes them up.
+func phrasesOf(r bus.AuditRecord) (success, failure string) {
+	if phrases, known := auditPhrases[r.Action]; known {
+		return phrases[0], phrases[1]
+	}
+
+	action := strings.ReplaceAll(r.Action, "%", "")
+	if r.Room != "" {
+		return "%a: " + action, "see %r" // "alice could not see ops"
+	}
+	return "%a: " + action, "do " + action
+}
+
+// changeDetail rewrites the detail of a change that succeeded for display.
+func changeDetail(r bus.AuditRecord, detail string) string {
+	switch r.Action {
+	case "room.rekey", audit.HookCreate, audit.HookRenew, audit.HookRevoke:
+		detail = "" // it is a hash, or repeats the sentence
+	case audit.MemberSet, audit.UserAdd, audit.UserSet, audit.InviteCreate:
+		// "role admin" becomes "as admin", and "handle bob" becomes "called bob".
+		detail = strings.NewReplacer("role ", "as ", " handle ", ", called ").Replace(detail)
+	}
+
+	if r.Result == "unproven" {
+		return strings.TrimSpace(detail + " not confirmed on all nodes")
+	}
+	return detail
+}
+
+// describeNodeEvent fills in e for something that happened to a node. r's detail has the form "NODE: REASON".
+func (e *auditEvent) describeNodeEvent(r bus.AuditRecord) {
+	node, reason, _ := strings.Cut(wording.Printable(r.Detail), ": ")
+	e.Kind = "node"
+	e.Detail = reason
+
+	switch r.Action {
+	case "node.back":
+		node, _, _ = strings.Cut(node, " ")
+		e.Words = []string{"", node, " recovered"}
+		e.Detail = ""
+	case "node.restarted":
+		e.Words = []string{"", node, " restarted its server"}
+	case "node.emptied":
+		e.Words = []string{"", node, " lost any messages in its single-replica memory streams"}
+	default:
+		e.Kind = "down"
+		e.Words = []string{"", node, " failed"}
+	}
+}
+
+// describeLogin fills in e for an accepted or rejected login. names maps nkeys to usernames.
+func (e *auditEvent) describeLogin(r bus.AuditRecord, userName string, names map[string]string) {
+	switch {
+	case r.Result == "allow":
+		e.Kind = "connect"
+		e.mergeKey = "connect " + r.User
+		e.Words = fillPhrase("%u connected", map[byte]string{'u': userName})
+		e.Detail = ""
+	case strings.HasSuffix(r.Detail, "calls itself unibus doctor"):
+		e.Kind = "connect"
+		e.mergeKey = "doctor"
+		e.Words = []string{"A health check tried an unknown key, which was refused"}
+		e.Detail = "the client calls itself unibus doctor"
+	case names[r.User] == "": // merged, because a client can use any number of keys
+		e.Kind = "no" // a denial
+		e.mergeKey = "strangers"
+		e.Words = []string{"Somebody with an unknown key was denied access"}
+		e.Detail = ""
+	default:
+		e.Kind = "no"
+		e.mergeKey = "deny " + r.User
+		e.Words = fillPhrase("%u was denied access", map[byte]string{'u': userName})
+		e.explainRefusal(userName)
+	}
 }
 
 // auditHeadline returns the sentence at the top of the audit log page, which says who was denied access in events.

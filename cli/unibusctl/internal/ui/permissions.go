@@ -72,7 +72,8 @@ func (f *permissionsForm) parse() (permissions bus.AccountRights, err error) {
 		permissions.Inbox = cmp.Or(f.Inbox, permissions.Inbox)
 		return permissions, permissions.Validate()
 	}
-	if permissions.Mode = bus.AccountMode(f.Mode); permissions.Mode != bus.AccountPatterns {
+	permissions.Mode = bus.AccountMode(f.Mode)
+	if permissions.Mode != bus.AccountPatterns {
 		return permissions, permissions.Validate() // only the "patterns" mode uses the remaining fields
 	}
 

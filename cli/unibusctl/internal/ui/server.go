@@ -141,16 +141,7 @@ func Run(ctx context.Context, c Console, o Options) error {
 		Handler: s.handler(), ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: maxRequestHeaderBytes,
 		BaseContext: func(net.Listener) context.Context { return ctx },
 	}
-	workers.Go(func() {
-		<-ctx.Done()
-		if bus.CodeOf(context.Cause(ctx)) == bus.Unauthenticated {
-			<-time.After(time.Second) // lets a reconnecting tab receive the reason too
-		}
-		shutdownCtx, cancelShutdown := context.WithTimeout(context.WithoutCancel(ctx), time.Second) // time to send the pages their last event
-		defer cancelShutdown()
-		_ = httpServer.Shutdown(shutdownCtx)
-		_ = httpServer.Close()
-	})
+	workers.Go(func() { shutDownWhenDone(ctx, httpServer) })
 
 	for _, other := range listeners[1:] {
 		workers.Go(func() { _ = httpServer.Serve(other) })
@@ -162,6 +153,19 @@ func Run(ctx context.Context, c Console, o Options) error {
 		return cause
 	}
 	return ctx.Err()
+}
+
+// shutDownWhenDone waits until ctx is done, gives the pages a moment to learn why, and then closes httpServer.
+func shutDownWhenDone(ctx context.Context, httpServer *http.Server) {
+	<-ctx.Done()
+	if bus.CodeOf(context.Cause(ctx)) == bus.Unauthenticated {
+		<-time.After(time.Second) // lets a reconnecting tab receive the reason too
+	}
+
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second) // time to send the pages their last event
+	defer cancel()
+	_ = httpServer.Shutdown(ctx)
+	_ = httpServer.Close()
 }
 
 // printLinksOnEnter prints a new login link each time the user presses Enter, for another tab or because the first link

@@ -118,7 +118,8 @@ func runAccountPut(c *cli.Context, a *cmdutil.App, cluster inventoryedit.Cluster
 	var account inventory.Account
 	var isNew bool
 	err := cluster.Change(c.Context, func(d *inventoryedit.Draft) (err error) {
-		if isNew = !d.Has(name); isNew && !mayAdd {
+		isNew = !d.Has(name)
+		if isNew && !mayAdd {
 			return d.RequireAccount(name) // fails with "no such account"
 		}
 		if c.Bool(KeepAccessFlag) {

@@ -26,7 +26,8 @@ func hideAccountLists(ctx context.Context, a *cmdutil.App, control *nats.Conn, n
 	}
 
 	err := regenerateConfiguration(ctx, a)
-	if showing, _ = sys.NodesShowingLists(ctx, control, nodeNames); len(showing) == 0 {
+	showing, _ = sys.NodesShowingLists(ctx, control, nodeNames)
+	if len(showing) == 0 {
 		a.Infof("The servers were reloaded, and no longer show an account the names and limits of the others.")
 		return
 	}

@@ -61,15 +61,19 @@ func (a *App) ApplyChange(
 		PrintConsequences(a, change)
 		afterChange(ctx, b)
 
-		unconfirmedHint := bus.Command("repeat %s to confirm it", bus.ShellLiteral(a.Command))
-		switch strings.TrimPrefix(a.Command, dialog.Program+" ") {
-		case "bootstrap", "user add": // these commands can't be repeated
-			unconfirmedHint = statusHint
-		case "room create": // the owner is added last, and only the same command completes the room
-			unconfirmedHint = bus.Command("repeat %s to complete it; if the room exists already, it is complete", bus.ShellLiteral(a.Command))
-		}
-		return CheckConfirmed(change, unconfirmedHint)
+		return CheckConfirmed(change, unconfirmedHint(a.Command, statusHint))
 	})
+}
+
+// unconfirmedHint returns what to do if not all nodes have confirmed the change that command has made.
+func unconfirmedHint(command, statusHint string) string {
+	switch strings.TrimPrefix(command, dialog.Program+" ") {
+	case "bootstrap", "user add": // these commands can't be repeated
+		return statusHint
+	case "room create": // the owner is added last, and only the same command completes the room
+		return bus.Command("repeat %s to complete it; if the room exists already, it is complete", bus.ShellLiteral(command))
+	}
+	return bus.Command("repeat %s to confirm it", bus.ShellLiteral(command))
 }
 
 // ReplicaStatusLine returns the status line about the users bucket's replicas that is printed after each write. It returns ""

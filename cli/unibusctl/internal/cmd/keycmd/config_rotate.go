@@ -146,27 +146,12 @@ func rotateSecretsOneStage(ctx context.Context, a *cmdutil.App, o configRotateOp
 
 	// Before a later stage begins, the nodes must be running with the previous one. Trust is the first stage.
 	if isAnyPending && stage != pki.StageTrust {
-		endpoints, err := cmdutil.EndpointsWithSysSeed(a, o.sysSeed)
-		if err != nil {
-			return err
-		}
-		if o.node.Inventory, err = inventory.Read(o.inventory); err != nil {
-			return err
-		}
-		if err := rollout.CheckDeployed(ctx, endpoints, o.access, o.node); err != nil {
+		if err := o.checkDeployed(ctx, a); err != nil {
 			return err
 		}
 	}
 
 	a.PrintHeading()
-
-	// Each secret takes effect through either "cluster rollout reload" or "cluster rollout upgrade", which restarts the
-	// nodes. If any secret needs the restart, that covers the others too. max picks it, because "upgrade" sorts after
-	// "reload".
-	rolloutCommand := ""
-	for _, s := range o.secrets {
-		rolloutCommand = max(rolloutCommand, s.ApplyCommand)
-	}
 
 	if a.Yes {
 		if err := changeKeys(a, dir, func() error { return applySecretsStage(a, o) }); err != nil {
@@ -176,6 +161,32 @@ func rotateSecretsOneStage(ctx context.Context, a *cmdutil.App, o configRotateOp
 
 	// Access that was granted with the ops key outlives that key, so the operator should review it.
 	printGrantsIfRetiringOpsKey(ctx, a, o)
+	return printRotationStage(a, o, results)
+}
+
+// checkDeployed reads the inventory into o.node, and returns an error unless the nodes run with the current secrets.
+func (o *configRotateOptions) checkDeployed(ctx context.Context, a *cmdutil.App) error {
+	endpoints, err := cmdutil.EndpointsWithSysSeed(a, o.sysSeed)
+	if err != nil {
+		return err
+	}
+	if o.node.Inventory, err = inventory.Read(o.inventory); err != nil {
+		return err
+	}
+	return rollout.CheckDeployed(ctx, endpoints, o.access, o.node)
+}
+
+// printRotationStage prints the state of each secret after one stage, and how to apply that stage to the nodes.
+func printRotationStage(a *cmdutil.App, o configRotateOptions, results []rotatedSecret) error {
+	stage := o.stage
+
+	// Each secret takes effect through either "cluster rollout reload" or "cluster rollout upgrade", which restarts the
+	// nodes. If any secret needs the restart, that covers the others too. max picks it, because "upgrade" sorts after
+	// "reload".
+	rolloutCommand := ""
+	for _, s := range o.secrets {
+		rolloutCommand = max(rolloutCommand, s.ApplyCommand)
+	}
 
 	// There are two ways to apply the stage. The message for people suggests the simple one, `cluster apply`. The table
 	// for scripts, at the end, has the separate commands in its "then" column.
@@ -220,19 +231,7 @@ func rotateSecrets(ctx context.Context, a *cmdutil.App, o configRotateOptions) e
 		names = append(names, s.Name)
 	}
 
-	// Set up the `cluster apply` that follows each stage. It doesn't ask again, so it may make only these changes:
-	//   - the keys that are being rotated;
-	//   - generated files (Templates), which an interrupted run can leave out of date;
-	//   - the credentials for off-site backups, if the key named xkey is rotated. Changes to them are detected by a
-	//     hash that is salted with that key, so a new xkey makes them look changed.
-	apply := clustercmd.ApplyOptions{NoResult: true, IsChangeAllowed: func(change applied.Change) bool {
-		isXKeySideEffect := change.Item.Kind() == applied.Offsite && slices.Contains(names, "xkey")
-		return isXKeySideEffect || change.Item.Kind() == applied.Templates || (change.Item.Kind() == applied.Key && slices.Contains(names, change.Item.Name()))
-	}}
-	apply.Inventory = o.inventory
-	apply.Secrets = dir
-	apply.PKI = string(o.node.PKI)
-	apply.SSHConfig = o.access.SSHConfig
+	apply := o.applyOptions(names)
 	if err := apply.Resolve(a, target.Deployed); err != nil {
 		return err
 	}
@@ -289,6 +288,29 @@ func rotateSecrets(ctx context.Context, a *cmdutil.App, o configRotateOptions) e
 	o.stage = pki.StageRetire
 	printGrantsIfRetiringOpsKey(ctx, a, o)
 	return plan.reportDone(a)
+}
+
+// applyOptions returns the options of the `cluster apply` that follows each stage in the rotation of the named secrets.
+func (o *configRotateOptions) applyOptions(names []string) clustercmd.ApplyOptions {
+	// It doesn't ask again, so it may make only these changes.
+	isChangeAllowed := func(change applied.Change) bool {
+		switch change.Item.Kind() {
+		case applied.Key:
+			return slices.Contains(names, change.Item.Name())
+		case applied.Templates: // an interrupted run can leave generated files out of date
+			return true
+		case applied.Offsite: // these credentials are compared by a hash that is salted with xkey, so a new one makes them look changed
+			return slices.Contains(names, "xkey")
+		}
+		return false
+	}
+
+	apply := clustercmd.ApplyOptions{NoResult: true, IsChangeAllowed: isChangeAllowed}
+	apply.Inventory = o.inventory
+	apply.Secrets = o.node.Secrets
+	apply.PKI = string(o.node.PKI)
+	apply.SSHConfig = o.access.SSHConfig
+	return apply
 }
 
 // planUnapplied compares the cluster directory with the nodes before a key rotation. It returns the names of the files

@@ -209,9 +209,10 @@ func runMigrateCopy(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient,
 
 	// An exporter is another account that shares a stream which this account mirrors or sources.
 	o.OpenExporter = func(ctx context.Context, account bus.AppAccount) (e streamcopy.Exporter, err error) {
-		if err = ensureGrant(ctx, a, account); err == nil {
-			e.Client, e.Ledger, err = openAccount(a, m, account)
+		if err := ensureGrant(ctx, a, account); err != nil {
+			return e, err
 		}
+		e.Client, e.Ledger, err = openAccount(a, m, account)
 		return e, err
 	}
 
@@ -243,10 +244,17 @@ func runMigrateCopy(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient,
 		return cmp.Or(a.Print(report, nil), report.Err())
 	}
 
-	took := (time.Duration(report.ElapsedMS) * time.Millisecond).Round(time.Second)
-	switch err := report.Err(); {
-	case err != nil:
+	if err := report.Err(); err != nil {
 		return err
+	}
+	adviseAfterCopy(a, o, report)
+	return nil
+}
+
+// adviseAfterCopy says how long a successful copy took, and what to do next.
+func adviseAfterCopy(a *cmdutil.App, o streamcopy.Options, report streamcopy.Report) {
+	took := (time.Duration(report.ElapsedMS) * time.Millisecond).Round(time.Second)
+	switch {
 	case len(report.Streams) == 0:
 		a.Infof("nothing to copy: the account has no streams in the old cluster")
 	case report.IsLinked: // a final run found the old cluster connected to the account by a leaf node link
@@ -265,7 +273,6 @@ func runMigrateCopy(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient,
 				"before then is copied again in full.", downtime)
 		}
 	}
-	return nil
 }
 
 // printCopyResult prints one line with a stream's outcome, and a warning for each of its notes. With --json, it prints

@@ -119,11 +119,11 @@ func hookCreateCommand(a *cmdutil.App) *cli.Command {
 // readTemplate reads a webhook's message template from file, and checks that it is valid.
 func readTemplate(file string) (string, error) {
 	text, err := userfile.ReadText(file)
-	if err == nil && !utf8.Valid(text) {
-		err = errors.New("the file is not in UTF-8: convert it and try again")
-	}
 	if err != nil {
 		return "", bus.E(bus.Invalid, "cannot use the template: %w", err)
+	}
+	if !utf8.Valid(text) {
+		return "", bus.E(bus.Invalid, "cannot use the template: the file is not in UTF-8: convert it and try again")
 	}
 
 	if len(bytes.TrimSpace(text)) == 0 {
@@ -304,11 +304,14 @@ func issueHookSecret(
 		if line := cmdutil.ReplicaStatusLine(ctx, b); line != "" {
 			a.Infof("%s", line)
 		}
-		if err == nil && !created.Change.Verified {
-			err = &cmdutil.UnconfirmedError{Err: bus.E(bus.Unavailable,
+		if err != nil {
+			return err
+		}
+		if !created.Change.Verified {
+			return &cmdutil.UnconfirmedError{Err: bus.E(bus.Unavailable,
 				"%s: %w: a node may briefly reject the hook's new secret", created.Change.What, clierr.ErrNotConfirmed).WithHint("unibusctl hook list %s", created.Hook.Room)}
 		}
-		return err
+		return nil
 	})
 }
 

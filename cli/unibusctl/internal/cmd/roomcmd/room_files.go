@@ -33,9 +33,10 @@ func publishEncryptionKey(ctx context.Context, a *cmdutil.App, m cmdutil.MemberC
 	ctx, cancel := a.WithTimeout(ctx, dialog.ChangeTimeout)
 	defer cancel()
 	room, err := m.API.RoomInfo(ctx, id)
-	if err == nil && room.Encrypted {
-		_, err = m.Keys.PublishEncryptionKey(ctx)
+	if err != nil || !room.Encrypted {
+		return err
 	}
+	_, err = m.Keys.PublishEncryptionKey(ctx)
 	return err
 }
 
@@ -105,13 +106,7 @@ func putFiles(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o roo
 	}
 
 	for storedCount, f := range files {
-		progress := a.Progress(string(f.name))
-		change, err := m.API.PutBlob(ctx, o.room, f.name, f, client.BlobOptions{Replace: o.replace, Progress: progress.Update, Keys: m.Keys})
-		progress.Clear()
-		if err == nil {
-			err = printFileChange(a, change, "stored", "already there")
-		}
-		if err != nil {
+		if err := putFile(ctx, a, m, o, f); err != nil {
 			if len(files) > 1 {
 				a.Infof("%d of %s stored before file %s failed", storedCount, wording.CountWere(len(files), "file"), f.name)
 			}
@@ -119,6 +114,17 @@ func putFiles(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o roo
 		}
 	}
 	return nil
+}
+
+// putFile uploads one file with a progress line, and prints the result.
+func putFile(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o roomPutOptions, f upload) error {
+	progress := a.Progress(string(f.name))
+	change, err := m.API.PutBlob(ctx, o.room, f.name, f, client.BlobOptions{Replace: o.replace, Progress: progress.Update, Keys: m.Keys})
+	progress.Clear()
+	if err != nil {
+		return err
+	}
+	return printFileChange(a, change, "stored", "already there")
 }
 
 // openUpload opens the file at path, or stdin if path is "-", for uploading. It is stored under name, which defaults to

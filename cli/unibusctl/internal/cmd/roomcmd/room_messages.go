@@ -188,9 +188,10 @@ func roomPipeCommand(a *cmdutil.App) *cli.Command {
 		},
 		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&rooms, func(s string) (r messaging.PipeRoom, err error) {
 			name, from, _ := strings.Cut(s, "@")
-			if r.Room, err = bus.ParseRoomID(name); err == nil {
-				r.From, err = a.ParseFrom(cmp.Or(from, "now"))
+			if r.Room, err = bus.ParseRoomID(name); err != nil {
+				return r, err
 			}
+			r.From, err = a.ParseFrom(cmp.Or(from, "now"))
 			return r, err
 		})),
 		Action: func(c *cli.Context) error {

@@ -125,9 +125,10 @@ func (r roomMove) check(direct bool) error {
 
 func roomWithAllMembers(ctx context.Context, b cmdutil.Backend, id bus.RoomID) (bus.RoomDetail, error) {
 	r, err := b.Room(ctx, id)
-	if err == nil {
-		r.Members, err = b.Members(ctx, id, true /* include former members */)
+	if err != nil {
+		return r, err
 	}
+	r.Members, err = b.Members(ctx, id, true /* include former members */)
 	return r, err
 }
 

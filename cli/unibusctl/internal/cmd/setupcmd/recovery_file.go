@@ -82,7 +82,6 @@ func (t *recoveryTarget) hasPublicKeys() bool { return len(t.publicKeys) > 0 || 
 // prepare sets t.recipients from the public key flags, or from a passphrase that it reads or prompts for. Call it
 // before the command changes anything. Further calls do nothing.
 func (t *recoveryTarget) prepare(a *cmdutil.App) (err error) {
-	var passphrase string
 	switch {
 	case t.recipients != nil: // already prepared; a pipe couldn't be read again
 		return nil
@@ -96,13 +95,9 @@ func (t *recoveryTarget) prepare(a *cmdutil.App) (err error) {
 				WithHint("generate a key with age-keygen, and use the public key that it prints as the recipient")
 		}
 		return nil
-	case t.passphraseFile != "":
-		passphrase, err = readPassphraseFile(t.passphraseFile)
-	case a.CanAsk():
-		passphrase, err = askNewPassphrase(a)
-	default:
-		return clierr.Usagef("cannot ask for a passphrase for the recovery file: set --%[1]spassphrase-file or --%[1]srecipient", t.flagPrefix)
 	}
+
+	passphrase, err := t.readPassphrase(a)
 	if err != nil {
 		return err
 	}
@@ -114,6 +109,17 @@ func (t *recoveryTarget) prepare(a *cmdutil.App) (err error) {
 	recipient, err := age.NewScryptRecipient(passphrase)
 	t.recipients = []age.Recipient{recipient}
 	return err
+}
+
+// readPassphrase returns the passphrase in the passphrase file, or else asks for a new one.
+func (t *recoveryTarget) readPassphrase(a *cmdutil.App) (string, error) {
+	switch {
+	case t.passphraseFile != "":
+		return readPassphraseFile(t.passphraseFile)
+	case a.CanAsk():
+		return askNewPassphrase(a)
+	}
+	return "", clierr.Usagef("cannot ask for a passphrase for the recovery file: set --%[1]spassphrase-file or --%[1]srecipient", t.flagPrefix)
 }
 
 // askNewPassphrase prompts for a new passphrase until it is long enough and has been typed the same way twice.

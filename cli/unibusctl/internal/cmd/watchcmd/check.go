@@ -48,21 +48,25 @@ func CheckCommand(a *cmdutil.App) *cli.Command {
 }
 
 // runCheck runs the delivery check, in room if one is given. It always returns a *diag.CheckResult.
-func runCheck(ctx context.Context, a *cmdutil.App, o messaging.CheckOptions, room string) (err error) {
-	if room != "" {
-		o.Room, err = bus.ParseRoomID(room)
-	}
-	if err == nil {
-		o.Reach = a.Endpoints()
-		o.Rand = a.Rand
-		err = cmdutil.WithMemberClient(a, "this check connects as an ordinary client",
-			func(m cmdutil.MemberClient) error {
-				return cmdutil.NewMessagingSession(a, m, "unibusctl check").Check(ctx, o)
-			})
-	}
-
+func runCheck(ctx context.Context, a *cmdutil.App, o messaging.CheckOptions, room string) error {
+	err := checkDelivery(ctx, a, o, room)
 	if !errors.As(err, new(*diag.CheckResult)) { // monitoring systems understand only check results
-		err = &diag.CheckResult{Code: int(diag.Unknown), Line: "UNKNOWN: " + err.Error()}
+		return &diag.CheckResult{Code: int(diag.Unknown), Line: "UNKNOWN: " + err.Error()}
 	}
 	return err
+}
+
+// checkDelivery returns the check's *diag.CheckResult, or the error that kept the check from running.
+func checkDelivery(ctx context.Context, a *cmdutil.App, o messaging.CheckOptions, room string) (err error) {
+	if room != "" {
+		if o.Room, err = bus.ParseRoomID(room); err != nil {
+			return err
+		}
+	}
+
+	o.Reach = a.Endpoints()
+	o.Rand = a.Rand
+	return cmdutil.WithMemberClient(a, "this check connects as an ordinary client", func(m cmdutil.MemberClient) error {
+		return cmdutil.NewMessagingSession(a, m, "unibusctl check").Check(ctx, o)
+	})
 }

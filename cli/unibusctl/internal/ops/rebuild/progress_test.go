@@ -1,4 +1,4 @@
-package setupcmd
+package rebuild
 
 import (
 	"slices"
@@ -15,7 +15,7 @@ func TestResumedRestoreIgnoresOnlyItsOwnBackups(t *testing.T) {
 	own := &recovery.Candidate{Name: "own.state", CreatedAt: began.Add(time.Minute)}
 	lost := &recovery.Candidate{Name: "lost.backup", CreatedAt: began.Add(-time.Hour)}
 	want := []*recovery.Candidate{future, lost}
-	var progress restoreProgress
+	var progress Progress
 	if got := progress.withoutOwnBackups(slices.Clone(want), began); !slices.Equal(got, want) {
 		t.Errorf("the first run has %v", got)
 	}

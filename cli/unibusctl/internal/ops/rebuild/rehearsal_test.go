@@ -1,4 +1,4 @@
-package setupcmd
+package rebuild
 
 import (
 	"os"
@@ -12,21 +12,21 @@ import (
 // A restore needs to be told whether it is a rehearsal, keeps that answer, and doesn't rehearse in production's directory.
 func TestOldClusterMustBeStated(t *testing.T) {
 	for _, c := range []struct {
-		stated, began oldCluster
+		stated, began OldCluster
 		isInUse       bool // the directory has deployed a cluster
 		want          string
 	}{
 		{want: "--old-cluster is missing"},
-		{stated: oldClusterLost, isInUse: true},
-		{stated: oldClusterRunning},
-		{stated: oldClusterRunning, isInUse: true, want: "would overwrite"},
-		{stated: oldClusterRunning, began: oldClusterRunning, isInUse: true},
-		{stated: oldClusterRunning, began: oldClusterLost, want: "began with --old-cluster lost"},
-		{stated: oldClusterLost, began: oldClusterRunning, want: "began with --old-cluster running"},
+		{stated: OldClusterLost, isInUse: true},
+		{stated: OldClusterRunning},
+		{stated: OldClusterRunning, isInUse: true, want: "would overwrite"},
+		{stated: OldClusterRunning, began: OldClusterRunning, isInUse: true},
+		{stated: OldClusterRunning, began: OldClusterLost, want: "began with --old-cluster lost"},
+		{stated: OldClusterLost, began: OldClusterRunning, want: "began with --old-cluster running"},
 	} {
-		r := &clusterRestore{oldCluster: c.stated, progress: restoreProgress{OldCluster: c.began}}
-		r.files.Inventory = filepath.Join(t.TempDir(), "nodes.env")
-		for path, exists := range map[string]bool{applied.SeenPath(r.files.Inventory): c.isInUse, r.progressFile(): c.began != ""} {
+		r := &Restore{OldCluster: c.stated, Progress: Progress{OldCluster: c.began}}
+		r.Files.Inventory = filepath.Join(t.TempDir(), "nodes.env")
+		for path, exists := range map[string]bool{applied.SeenPath(r.Files.Inventory): c.isInUse, r.ProgressFile(): c.began != ""} {
 			if !exists {
 				continue
 			}
@@ -46,8 +46,8 @@ func TestOldClusterMustBeStated(t *testing.T) {
 func TestRehearsalUploadsNothing(t *testing.T) {
 	const common = "UNIBUS_CLUSTER=unibus\nROUTE_NETWORK=public\nNODE_1=\"n1 public=198.18.0.1\"\nBACKUP_KEEP=3\n"
 	for _, uploads := range []string{"BACKUP_PLACE=/mnt/backups\n", "BACKUP_COMMAND='put $UNIBUS_BACKUP_NAME'\nBACKUP_SECRETS=login\n"} {
-		for state, want := range map[oldCluster]string{oldClusterRunning: common, oldClusterLost: common + uploads} {
-			r := &clusterRestore{oldCluster: state}
+		for state, want := range map[OldCluster]string{OldClusterRunning: common, OldClusterLost: common + uploads} {
+			r := &Restore{OldCluster: state}
 			if got := r.withAllowedUploads([]byte(common + uploads)); string(got) != want {
 				t.Errorf("with --old-cluster %s, the inventory is:\n%s", state, got)
 			}
