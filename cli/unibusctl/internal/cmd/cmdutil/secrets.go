@@ -77,7 +77,7 @@ func misplacedCredentialError(source string) error {
 // each such variable. A warning is enough, because a script may set a variable that its commands don't use. Only a
 // credential in the wrong variable is an error.
 func hideSecretVariables(a *App) (err error) {
-	getenv := a.Getenv
+	getenv := a.Env // not a.Getenv, which would call the replacement below
 	redacted := map[string]string{}
 	for _, name := range append(setting.Names(dialog.Program), "NATS_URL", "NATS_CA", "NATS_TIMEOUT") {
 		switch value := getenv(name); {
