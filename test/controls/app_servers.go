@@ -59,7 +59,7 @@ var appServerControls = []Control{
 	},
 	{
 		"local-refused-config", "local up stops all three servers for a configuration with which none can start",
-		[]Edit{{"cli/unibusctl/internal/ops/local/loaded_conf.go", "SkipsServer: !hasServer,", "SkipsServer: hasServer,"}},
+		[]Edit{{"cli/unibusctl/internal/ops/local/server_conf.go", "SkipsServer: !hasServer,", "SkipsServer: hasServer,"}},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/local", Name: "TestRefusedConfigurationStopsNoServer"}},
 	},
 	{
@@ -91,7 +91,7 @@ var appServerControls = []Control{
 			{Dir: ctlDir + "/internal/ops/deploy", Name: "TestStageKeepsAccountsWithStreams"},
 			{Dir: ctlDir + "/internal/ops/deploy", Name: "TestRollbackKeepsAccountsWithStreams"},
 			{Dir: ctlDir + "/internal/ops/lint", Name: "TestRemovedAccounts"},
-			{Dir: ctlDir + "/internal/ops/local", Name: "TestUpKeepsAccountsWithStreams"},
+			{Dir: ctlDir + "/internal/ops/local/apply", Name: "TestUpKeepsAccountsWithStreams"},
 			{Dir: accountsDir, Name: "TestRolloutOfAccounts", WantMessage: "cannot be removed"},
 		},
 	},

@@ -23,7 +23,7 @@ func TestLocalUpRollsBackABadSetting(t *testing.T) {
 	r.CLI(r.Home, 0, "", "local", "up")
 	before := r.Processes()
 	setConf(`log_file: "` + filepath.Join(r.Dir, "absent", "nats.log") + `"`)
-	r.CLI(r.Home, 1, "nats-server of n1 exited (server log: error opening file", "local", "up")
+	r.CLI(r.Home, 1, "the edited nats.conf failed on n1: nats-server exited (server log: error opening file", "local", "up")
 	r.CLI(r.Home, 0, "does not apply your edit", "account", "add", "shop")
 	r.CLI(r.Home, 0, "", "cluster", "wait")
 	for _, key := range []string{"n2/nats", "n3/nats"} {
@@ -40,7 +40,7 @@ func TestLocalUpRollsBackABadSetting(t *testing.T) {
 	r.CLI(r.Home, 1, "maximum control line exceeded", "local", "up")
 
 	setConf("max_payload: 2MB")
-	r.CLI(r.Home, 0, "Restarting the server of n3", "local", "up")
+	r.CLI(r.Home, 0, "n3: restart unibus-nats", "local", "up")
 	r.CLI(r.Home, 0, "There was nothing to do", "local", "up")
 }
 
@@ -75,6 +75,7 @@ func TestLocalUpChecksEveryEdit(t *testing.T) {
 		r.Must(0, "render")
 		for _, node := range []string{"n1", "n2", "n3"} {
 			team.NoError(t, os.RemoveAll(filepath.Join(r.Dir, node, "loaded"))) // without that copy, the files on disk count as loaded
+			r.Must(0, "kill", node)                                             // a serving node would wait for the others, which the file may have broken
 			r.CLI(r.Home, 0, "", "local", "restart", node)
 			write(filepath.Join(r.Dir, node, "working-nats.conf"), text)
 			team.NoError(t, os.RemoveAll(filepath.Join(r.Dir, node, "loaded")))
@@ -110,7 +111,7 @@ func TestLocalUpChecksEveryEdit(t *testing.T) {
 	before = serverPIDs("n2", "n3")
 	writeLocalConfs(fmt.Sprintf("log_file: %q", filepath.Join(r.Dir, "absent", "nats.log")))
 	r.CLI(r.Home, 1, "has not loaded your edit", "account", "add", "shop")
-	up(1, "the edited local.conf failed on n1: nats-server of n1 exited (server log: error opening file")
+	up(1, "the edited local.conf failed on n1: nats-server exited (server log: error opening file")
 	up(1, "error opening file")
 	if serverPIDs("n2", "n3") != before {
 		t.Fatal("a fatal local.conf has reached a second server")
@@ -135,11 +136,11 @@ func TestLocalUpChecksEveryEdit(t *testing.T) {
 	// The cluster works with that file, so a correction is tried on one server first, like any other edit.
 	before = serverPIDs("n2", "n3")
 	write(natsConf, fmt.Sprintf("log_file: %q", filepath.Join(r.Dir, "absent", "nats.log")))
-	up(1, "The previous one was restored")
+	up(1, "n1 is serving with its previous nats.conf again")
 	if serverPIDs("n2", "n3") != before {
 		t.Fatal("a fatal correction has reached a second server")
 	}
 	team.NoError(t, os.Remove(natsConf))
-	up(0, "Restarting the server of n3")
+	up(0, "n3: restart unibus-nats")
 	r.CLI(r.Home, 0, "", "cluster", "gate")
 }

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
+	"unibus.internal/cli/unibusctl/internal/ops/local/apply"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 )
@@ -52,11 +53,11 @@ func regenerateConfiguration(ctx context.Context, a *cmdutil.App) error {
 	}
 
 	if local.IsInventory(files.Inventory) {
-		cluster, err := cmdutil.OpenLocalCluster(a, filepath.Dir(files.Inventory), !a.Cluster.IsNamed /* isInUse */)
+		cluster, err := cmdutil.OpenLocalCluster(a, filepath.Dir(files.Inventory))
 		if err != nil {
 			return err
 		}
-		return cluster.Regenerate(ctx)
+		return (&apply.Editor{Cluster: cluster}).Regenerate(ctx)
 	}
 
 	// Leave the files alone if another tool installs them.

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
+	"unibus.internal/cli/unibusctl/internal/ops/local/apply"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 )
 
@@ -44,7 +45,11 @@ func OpenCluster(a *cmdutil.App, files *cmdutil.ClusterFiles) (inventoryedit.Clu
 			"current directory", inventory.FileName).
 			WithHint("run the command in the cluster directory (which contains nodes.env), or add --inventory FILE")
 	case local.IsInventory(files.Inventory):
-		return cmdutil.OpenLocalCluster(a, filepath.Dir(files.Inventory), !isInventoryGiven /* isInUse */)
+		cluster, err := cmdutil.OpenLocalCluster(a, filepath.Dir(files.Inventory))
+		if err != nil {
+			return nil, err
+		}
+		return &apply.Editor{Cluster: cluster, IsInUse: !isInventoryGiven}, nil
 	}
 	return DeployedCluster{a, files}, nil
 }

@@ -149,10 +149,9 @@ func ParseNode(s string) (string, error) {
 	return s, nil
 }
 
-// OpenLocalCluster opens the single-host cluster in dir, or in the default directory if dir is "". isInUse means that
-// commands find this cluster without flags, for example through the profile.
-func OpenLocalCluster(a *App, dir string, isInUse bool) (*local.Cluster, error) {
-	return local.Open(&a.Console, local.Options{Dir: dir, Rand: a.Rand, Live: a.OpenLiveAt, Log: NewAuditLog(a, nodes.Reach{}), IsInUse: isInUse})
+// OpenLocalCluster opens the single-host cluster in dir, or in the default directory if dir is "".
+func OpenLocalCluster(a *App, dir string) (*local.Cluster, error) {
+	return local.Open(&a.Console, local.Options{Dir: dir, Rand: a.Rand, Live: a.OpenLiveAt, Log: NewAuditLog(a, nodes.Reach{})})
 }
 
 func SkipChecksFlag(to *bool) cli.Flag {

@@ -16,7 +16,9 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
+	"unibus.internal/cli/unibusctl/internal/ops/local/apply"
 	"unibus.internal/cli/unibusctl/internal/ops/local/grow"
+	"unibus.internal/cli/unibusctl/internal/ops/local/startup"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
@@ -47,7 +49,7 @@ func withLocalCluster(a *cmdutil.App, command cli.Command, run func(*cli.Context
 		Name: "dir", Usage: "`DIR` of the cluster ($UNIBUS_RUN_DIR); default: ~/.local/share/unibus/local", Destination: &dir,
 	})
 	command.Action = func(c *cli.Context) error {
-		cluster, err := cmdutil.OpenLocalCluster(a, dir, false /* isInUse */)
+		cluster, err := cmdutil.OpenLocalCluster(a, dir)
 		if err != nil {
 			return err
 		}
@@ -86,9 +88,9 @@ func localUpCommand(a *cmdutil.App) *cli.Command {
 			return err
 		}
 		if c.Bool("foreground") {
-			return cluster.Supervise(c.Context, o, func(s local.Started) error { return printLocalStart(a, s) })
+			return startup.Supervise(c.Context, cluster, o, func(s startup.Started) error { return printLocalStart(a, s) })
 		}
-		started, err := cluster.Up(c.Context, o)
+		started, err := startup.Up(c.Context, cluster, o)
 		if err != nil {
 			return err
 		}
@@ -98,7 +100,7 @@ func localUpCommand(a *cmdutil.App) *cli.Command {
 
 // parseLocalUpOptions reads and validates the options of `local up`. Each comes from its flag, or else from its
 // environment variable.
-func parseLocalUpOptions(a *cmdutil.App, c *cli.Context) (o local.UpOptions, err error) {
+func parseLocalUpOptions(a *cmdutil.App, c *cli.Context) (o startup.Options, err error) {
 	// source is the flag or variable as the user wrote it, for error messages.
 	setting := func(flag, variable string) (value, source string) {
 		if c.IsSet(flag) {
@@ -142,7 +144,7 @@ func parseLocalUpOptions(a *cmdutil.App, c *cli.Context) (o local.UpOptions, err
 }
 
 // printLocalStart prints the result of `local up`: the cluster's state, any warnings, and how to act as its admin.
-func printLocalStart(a *cmdutil.App, started local.Started) error {
+func printLocalStart(a *cmdutil.App, started startup.Started) error {
 	if started.IsUnchanged {
 		a.Infof("There was nothing to do: all processes are healthy and current.")
 	}
@@ -240,13 +242,14 @@ func localRestartCommand(a *cmdutil.App) *cli.Command {
 	return withLocalCluster(a, cli.Command{
 		Name: "restart", ArgsUsage: "NODE", Usage: "restart the processes of one node",
 		Description: "Restarts one node of the local cluster while the other two keep serving. It first checks the node's\n" +
-			"nats-server settings, and stops nothing if they are invalid.\n\n" +
+			"nats-server settings, and stops nothing if they are invalid. If the node is serving, it also waits until\n" +
+			"the other two are healthy.\n\n" +
 			"The command waits until nats-server runs again, but not until the node is ready. Check `unibusctl status`\n" +
 			"before you restart another.\n\n" +
 			"   unibusctl local restart n2",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&node, cmdutil.ParseNode)),
 	}, func(c *cli.Context, cluster *local.Cluster) error {
-		if err := cluster.Restart(c.Context, node); err != nil {
+		if err := apply.Restart(c.Context, cluster, node); err != nil {
 			return err
 		}
 		a.Infof("Restarted %s. Before you restart another node, run: unibusctl cluster wait", node)
@@ -316,7 +319,7 @@ func localNodeCommand(a *cmdutil.App) *cli.Command {
 			if err != nil {
 				return err
 			}
-			return cluster.Render(c.Context, o)
+			return startup.Render(c.Context, cluster, o)
 		}
 		return runLocalNode(c.Context, cluster, words)
 	})

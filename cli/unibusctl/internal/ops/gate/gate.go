@@ -39,6 +39,7 @@ type Options struct {
 	Live         doctor.OpenLiveFunc
 
 	WaitsForAccounts  bool // the readiness check fails while any application stream has a lagging replica
+	HasNoUsers        bool // the readiness check passes without testing logins, because the cluster is empty
 	ToleratesDamage   bool // the readiness check passes although nodes report corrupt replicas
 	IgnoresIncomplete bool // a node may be stopped although it has the only complete copy of a stream
 }
@@ -323,6 +324,7 @@ func (g *Gate) RunDoctor(ctx context.Context, exceptNode string) error {
 		case check.Status == diag.OK, check.Status == diag.Warning:
 		// "callouts" fails too while exceptNode is down, because its auth service can't acknowledge changes.
 		case exceptNode != "" && (check.Node == exceptNode || check.Name == "callouts"):
+		case g.HasNoUsers && check.Name == "probe": // a test user must not be a cluster's first
 		default:
 			return bus.E(bus.Unavailable, "doctor: %s %s: %s", check.Node, check.Name, check.Detail)
 		}

@@ -80,12 +80,29 @@ func (l *linter) validateReload(ctx context.Context, binary, file string) {
 	switch {
 	case err == nil:
 	case errors.As(err, &exitErr) && exitErr.ExitCode() == exitNeedsRestart:
-		reason, _, _ := strings.Cut(firstLine, ": old=") // the old and new values may be secrets
-		l.addFinding(diag.Warning, at, fmt.Sprintf("the server would refuse a reload: %s", reason),
+		l.addFinding(diag.Warning, at, "the server would refuse a reload: "+restartReason(firstLine),
 			"restart the nodes one at a time: unibusctl cluster rollout restart")
 	default:
 		l.addFinding(diag.Unknown, at, "a reload was not tried: "+cmp.Or(firstLine, err.Error()), "check the directory of --against by itself")
 	}
+}
+
+// WhyRestart returns the reason why a server that runs the configuration in the node directory runningDir can't reload
+// that in nextDir. It returns "" if the nats-server binary has no objection, or can't test the files.
+func WhyRestart(ctx context.Context, server, runningDir, nextDir string) string {
+	mainFile := filepath.FromSlash(mainConf)
+	out, err := runServer(ctx, server, "-t", "-c", filepath.Join(runningDir, mainFile), "--test_reload", filepath.Join(nextDir, mainFile))
+	if exitErr, ok := errors.AsType[*exec.ExitError](err); !ok || exitErr.ExitCode() != exitNeedsRestart {
+		return ""
+	}
+	firstLine, _, _ := strings.Cut(strings.TrimPrefix(out, "nats-server: "), "\n")
+	return restartReason(firstLine)
+}
+
+// restartReason cuts a setting's old and new values, which may be secrets, from nats-server's objection to a reload.
+func restartReason(objection string) string {
+	reason, _, _ := strings.Cut(objection, ": old=")
+	return reason
 }
 
 // FindServer returns the path of the nats-server binary: name if it is given, or else the one next to unibusctl, in

@@ -29,8 +29,6 @@ type Options struct {
 	Rand io.Reader
 	Live doctor.OpenLiveFunc
 	Log  *operation.Log // the cluster sets its Reach; may be nil
-
-	IsInUse bool // commands find this cluster without flags, for example through the profile
 }
 
 // Cluster is the local cluster in one directory, which need not exist yet. It is not safe for concurrent use.
@@ -39,15 +37,8 @@ type Cluster struct {
 
 	state         state
 	lockFile      *os.File
-	programs      map[Service]string // the path of each service's binary; set by findPrograms
+	programs      map[Service]string // the path of each service's binary; set by FindPrograms
 	startRefusals map[string]error   // by node: why the disk or clock check kept this command from starting its server
-	natsConfEdit  confEdit
-	firstStream   time.Time // creation time of the users' stream, if this command created it for a brand-new cluster
-
-	accountRefusal error // why the start has left withheldAccounts out
-
-	awaitsConversion  bool // this command starts the cluster on data that must be converted
-	maxPayloadAtStart int  // before this command changed the configuration; 0 for a new cluster
 }
 
 // Open returns the local cluster in o.Dir, or in the default directory. The cluster need not exist yet, and nothing is
@@ -78,9 +69,9 @@ func Open(console dialog.Console, o Options) (c *Cluster, err error) {
 	return c, nil
 }
 
-// poll calls condition every pollInterval until it returns nil. If ctx is canceled first, it returns the cause together
+// Poll calls condition every pollInterval until it returns nil. If ctx is canceled first, it returns the cause together
 // with the condition's last error.
-func poll(ctx context.Context, condition func() error) error {
+func Poll(ctx context.Context, condition func() error) error {
 	var lastErr error
 	for {
 		err := condition()

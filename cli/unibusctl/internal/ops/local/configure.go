@@ -5,9 +5,7 @@ import (
 	"errors"
 	"io/fs"
 	"os"
-	"slices"
 
-	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
@@ -48,10 +46,68 @@ func (d *Directory) SaveOptions(a Addresses) error {
 	return d.writeJSON(optionsFile, savedOptions{Listen: a.Listen})
 }
 
-// Configure creates any missing keys and certificates, and generates the configuration of the local nodes. It changes
-// no file if its input is unchanged.
+// Configure generates the configuration of the local nodes, and installs it unchecked. It changes no file if its input
+// is unchanged.
 func (c *Cluster) Configure(ctx context.Context) error {
-	return c.configureKeepingLimits(ctx, c.installedJetStreamConf())
+	files, err := c.Generate(ctx, c.Inventory, nil /* natsConfs */)
+	if err != nil {
+		return err
+	}
+	for _, n := range c.LocalNodes() {
+		if err := c.Install(n.Name, files[n.Name]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Generate returns the files of each local node for inv, by node, without installing them. It creates any missing keys
+// and certificates. A node that is listed in natsConfs gets that text instead of the operator's nats.conf.
+func (c *Cluster) Generate(ctx context.Context, inv *inventory.Inventory, natsConfs map[string]*string) (map[string][]remote.File, error) {
+	saved, err := c.loadOptions()
+	if err != nil {
+		return nil, err
+	}
+	if err := c.createKeysOnce(); err != nil {
+		return nil, err
+	}
+
+	level := c.ReadLevel(ctx)
+	withSpace := nodeconf.KeepSpace(inv, c.installedJetStreamConf()) // a reload can't lower the JetStream limits
+	files := map[string][]remote.File{}
+	for _, n := range c.LocalNodes() {
+		if _, err := c.pki().Ensure(c.Issuer(), inv, n); err != nil {
+			return nil, err
+		}
+
+		installed := c.RenderedLists(n)
+		files[n.Name], err = nodeconf.Node{
+			Inventory: withSpace, Name: n.Name, Secrets: c.Path("secrets"), PKI: c.pki(),
+			Etc: c.Path(n.Name, "etc"), State: c.Path(n.Name, "state"), ListenHost: saved.Listen, Common: natsConfs[n.Name],
+			ShowsLists:  nodeconf.MustShowLists(level, installed[nodeconf.NodeConf]),
+			HasOwnRoute: nodeconf.NeedsOwnRoute(level, inv.Path, installed),
+		}.Files()
+		if err != nil {
+			return nil, err
+		}
+	}
+	return files, nil
+}
+
+// createKeysOnce creates the keys and the CAs, unless their directories exist.
+func (d *Directory) createKeysOnce() error {
+	return errors.Join(
+		CreateDirOnce(d.Path("secrets"), func(dir string) error { _, err := nodeconf.Init(dir, d.Rand, false /* force */); return err }),
+		CreateDirOnce(string(d.pki()), func(dir string) error { return pki.Dir(dir).Init(d.Issuer(), nil, false /* force */) }))
+}
+
+// Install writes files to a node's configuration directory. It makes no process load them.
+func (d *Directory) Install(node string, files []remote.File) error {
+	if err := os.MkdirAll(d.Path(node, "log"), 0o700); err != nil {
+		return err
+	}
+	_, err := remote.Install(files, d.Path(node, "etc"), false /* dryRun */)
+	return err
 }
 
 // installedJetStreamConf returns the text of the file with the servers' storage limits, which is the same for all
@@ -62,56 +118,6 @@ func (d *Directory) installedJetStreamConf() []byte {
 	}
 	text, _ := os.ReadFile(d.Path(d.LocalNodes()[0].Name, "etc", nodeconf.JetStreamConf))
 	return text
-}
-
-// configureKeepingLimits creates any missing keys and certificates, and writes the configuration of the local nodes.
-// installedLimits is the text of the JetStream limits that the servers have now. The new limits won't be lower, because
-// a reload can't lower them.
-func (c *Cluster) configureKeepingLimits(ctx context.Context, installedLimits []byte) error {
-	saved, err := c.loadOptions()
-	if err != nil {
-		return err
-	}
-
-	// Create the keys and the CAs, unless their directories exist.
-	err = errors.Join(
-		CreateDirOnce(c.Path("secrets"), func(dir string) error { _, err := nodeconf.Init(dir, c.Rand, false /* force */); return err }),
-		CreateDirOnce(string(c.pki()), func(dir string) error { return pki.Dir(dir).Init(c.Issuer(), nil, false /* force */) }))
-	if err != nil {
-		return err
-	}
-
-	level := c.ReadLevel(ctx)
-	for _, n := range c.LocalNodes() {
-		// Give the node valid certificates.
-		if _, err := c.pki().Ensure(c.Issuer(), c.Inventory, n); err != nil {
-			return err
-		}
-
-		etc := c.Path(n.Name, "etc")
-		installed := c.renderedLists(n)
-
-		// Generate the node's files. KeepSpace raises the inventory's storage totals to installedLimits. Common is
-		// normally nil, which selects the operator's nats.conf. While an edit of that file is held back from this node,
-		// it is the last text that worked.
-		files, err := nodeconf.Node{
-			Inventory: nodeconf.KeepSpace(c.Inventory, installedLimits), Name: n.Name, Secrets: c.Path("secrets"), PKI: c.pki(),
-			Etc: etc, State: c.Path(n.Name, "state"), ListenHost: saved.Listen, Common: c.natsConfEdit.lastGoodByNode[n.Name],
-			ShowsLists:  nodeconf.MustShowLists(level, installed[nodeconf.NodeConf]),
-			HasOwnRoute: nodeconf.NeedsOwnRoute(level, c.Inventory.Path, installed),
-		}.Files()
-		if err != nil {
-			return err
-		}
-
-		if err := os.MkdirAll(c.Path(n.Name, "log"), 0o700); err != nil {
-			return err
-		}
-		if _, err := remote.Install(files, etc, false /* dryRun */); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // Issuer returns the clock and the randomness for new certificates.
@@ -133,39 +139,11 @@ func CreateDirOnce(dir string, fill func(dir string) error) error {
 	return os.Rename(tempDir, dir)
 }
 
-// renewCertificates replaces the local nodes' certificates if they expire soon, and makes nats-server reload them. The
-// Membership service notices the new files automatically.
-func (c *Cluster) renewCertificates() error {
-	edited := c.serversWithEditedLocalConf()
-	var blocked error
-	for _, n := range c.LocalNodes() {
-		if _, err := c.pki().Ensure(c.Issuer(), c.Inventory, n); err != nil {
-			return err
-		}
-
-		files, err := c.pki().NodeFiles(c.Inventory.Path, n.Name)
-		if err != nil {
-			return err
-		}
-
-		// A reload would also load an edited local.conf, unchecked. In that case, only find out whether a renewal is due.
-		isBlocked := slices.Contains(edited, n.Name)
-		changes, err := remote.Install(files, c.Path(n.Name, "etc"), isBlocked /* dryRun */)
-		switch {
-		case err != nil:
-			return err
-		case len(changes) == 0:
-			continue
-		case isBlocked:
-			blocked = bus.E(bus.Conflict, "the certificates of %s expire soon, but were not renewed, because that would load your edit of %s",
-				n.Name, c.localConfFile(n.Name)).WithHint("undo the edit, or apply it by restarting the service or container that runs the cluster")
-			continue
-		}
-
-		c.Infof("renewed the certificates of %s", n.Name)
-		if err := c.reloadServer(n.Name); err != nil {
-			return err
-		}
+// RenderedLists returns the generated files of a node that hold its lists of accounts and routes, by name.
+func (d *Directory) RenderedLists(n inventory.Node) map[string][]byte {
+	files := map[string][]byte{}
+	for _, name := range []string{nodeconf.NodeConf, nodeconf.ListsConf, nodeconf.SecretsConf} {
+		files[name], _ = os.ReadFile(d.Path(n.Name, "etc", name)) // missing before the first start
 	}
-	return blocked
+	return files
 }

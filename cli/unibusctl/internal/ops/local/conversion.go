@@ -46,7 +46,7 @@ func (c *Cluster) ReadLevel(ctx context.Context) (highest stream.Level) {
 func (c *Cluster) readUsersStream(ctx context.Context, n inventory.Node) (users jsapi.StreamConfig) {
 	name := stream.Name(stream.Users)
 	data, err := os.ReadFile(c.usersStreamFile(n.Name))
-	if err != nil || json.Unmarshal(data, &users) == nil || !c.isRunning(n.Name, NATSServer) {
+	if err != nil || json.Unmarshal(data, &users) == nil || !c.IsRunning(n.Name, NATSServer) {
 		return users
 	}
 
@@ -67,7 +67,7 @@ func (c *Cluster) readUsersStream(ctx context.Context, n inventory.Node) (users 
 }
 
 func (c *Cluster) usersStreamFile(node string) string {
-	return filepath.Join(c.storeDir(node), "jetstream", "CTRL", "streams", stream.Name(stream.Users), "meta.inf")
+	return filepath.Join(c.StoreDir(node), "jetstream", "CTRL", "streams", stream.Name(stream.Users), "meta.inf")
 }
 
 func (c *Cluster) hasEncryptedStore(n inventory.Node) bool {
@@ -83,48 +83,18 @@ func (c *Cluster) CheckConverted(ctx context.Context) error {
 	return c.refuseOldData()
 }
 
-// checkLevelBeforeUp sets c.awaitsConversion. It returns an error if the data must be converted and the cluster is
-// running, because restarting it with this release would end its service.
-func (c *Cluster) checkLevelBeforeUp(ctx context.Context) error {
-	c.awaitsConversion = c.needsConversion(ctx)
-	if !c.awaitsConversion {
-		return nil
-	}
-	if slices.ContainsFunc(slices.Collect(maps.Values(c.state.Processes)), proc.Process.IsAlive) || c.checkNotSupervised() != nil {
-		return c.refuseOldData()
-	}
-	return nil
-}
-
-// checkLevelAfterStart sets c.awaitsConversion for an encrypted store, whose level is unknown until its server runs. If
-// the data must be converted, it returns once the servers and the admin's profile are ready for that.
-func (c *Cluster) checkLevelAfterStart(ctx context.Context) error {
-	if !c.awaitsConversion && !slices.ContainsFunc(c.LocalNodes(), c.hasEncryptedStore) {
-		return nil
-	}
-	if err := c.waitForMetadata(ctx); err != nil {
-		return err
-	}
-
-	c.awaitsConversion = c.awaitsConversion || c.needsConversion(ctx)
-	if !c.awaitsConversion {
-		return nil
-	}
-	return c.SaveProfile()
-}
-
 // waitForMetadata waits until every running server knows the cluster's streams.
 func (c *Cluster) waitForMetadata(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.Invoked().Timeout, healthyTimeout))
 	defer cancel()
-	return poll(ctx, func() error {
-		for _, n := range c.runningServers() {
+	return Poll(ctx, func() error {
+		for _, n := range c.RunningServers() {
 			health, err := sys.ReadMetaHealth(ctx, loopbackURL("http", n.Ports.Monitor))
 			if err != nil {
-				return bus.E(bus.Unavailable, "%s: %w", processKey(n.Name, NATSServer), err)
+				return bus.E(bus.Unavailable, "%s: %w", ProcessKey(n.Name, NATSServer), err)
 			}
 			if !health.IsCurrent() {
-				return bus.E(bus.Unavailable, "%s: %s", processKey(n.Name, NATSServer), health.Error)
+				return bus.E(bus.Unavailable, "%s: %s", ProcessKey(n.Name, NATSServer), health.Error)
 			}
 		}
 		return nil
@@ -136,8 +106,8 @@ func (c *Cluster) refuseOldData() error {
 	return deploy.ConversionError(c.Console, "No process was stopped", c.conversionSteps()...)
 }
 
-// waitingError returns the error for a cluster that has been started, and now waits for its conversion.
-func (c *Cluster) waitingError() error {
+// WaitingError returns the error for a cluster that has been started, and now waits for its conversion.
+func (c *Cluster) WaitingError() error {
 	c.Infof("The nodes are waiting. If you have already copied the data, continue with step 4 below.")
 	return deploy.ConversionError(c.Console,
 		"The nodes are running, but accept no clients until then. The earlier release can still run the data", c.conversionSteps()...)
@@ -146,7 +116,7 @@ func (c *Cluster) waitingError() error {
 func (c *Cluster) conversionSteps() []string {
 	stop := string(c.WithDir("unibusctl local down"))
 	start := "Start this release, which exits with code 1 while its nodes wait: " + string(c.WithDir("unibusctl local up"))
-	if c.checkNotSupervised() != nil {
+	if c.CheckNotSupervised() != nil {
 		stop = "systemctl stop unibus-local, or stop the container or foreground command"
 		start = "Start it in the same way with this release, whose nodes then wait"
 	}
@@ -158,4 +128,31 @@ func (c *Cluster) conversionSteps() []string {
 		"Convert the data: " + bus.Command("unibusctl --profile %s --direct cluster convert", c.Dir),
 		"Check the result: " + bus.Command("unibusctl --profile %s cluster wait", c.Dir),
 	}
+}
+
+// CheckLevelBeforeStart reports whether the data must be converted. It returns an error if so and the cluster is
+// running, because restarting it with this release would end its service.
+func (c *Cluster) CheckLevelBeforeStart(ctx context.Context) (needsConversion bool, err error) {
+	if !c.needsConversion(ctx) {
+		return false, nil
+	}
+	if slices.ContainsFunc(slices.Collect(maps.Values(c.state.Processes)), proc.Process.IsAlive) || c.CheckNotSupervised() != nil {
+		return true, c.refuseOldData()
+	}
+	return true, nil
+}
+
+// CheckLevelAfterStart reports whether the data must be converted, also for an encrypted store, whose level is unknown
+// until its server runs. If so, it returns once the servers and the admin's profile are ready for that.
+func (c *Cluster) CheckLevelAfterStart(ctx context.Context) (needsConversion bool, err error) {
+	if !c.needsConversion(ctx) && !slices.ContainsFunc(c.LocalNodes(), c.hasEncryptedStore) {
+		return false, nil
+	}
+	if err := c.waitForMetadata(ctx); err != nil {
+		return false, err
+	}
+	if !c.needsConversion(ctx) {
+		return false, nil
+	}
+	return true, c.SaveProfile()
 }

@@ -34,23 +34,23 @@ type nodeDescription struct {
 }
 
 func loopbackURL(scheme string, port int) string {
-	return scheme + "://" + net.JoinHostPort(loopback, strconv.Itoa(port))
+	return scheme + "://" + net.JoinHostPort(Loopback, strconv.Itoa(port))
 }
 
-// describe returns the cluster's addresses and key files, and the details of each local node.
-func (c *Cluster) describe() Description {
+// Describe returns the cluster's addresses and key files, and the details of each local node.
+func (c *Cluster) Describe() Description {
 	endpoints := nodes.Reach{}.ForInventory(c.Inventory)
 	d := Description{
 		Name: c.Inventory.Cluster, NATSURLs: endpoints.NATS, APIURLs: endpoints.API,
-		CA: c.caFile(), AdminIdentity: c.adminSeedFile(), OpsSeed: c.seedFile("ops"), SysSeed: c.seedFile("sys"),
+		CA: c.caFile(), AdminIdentity: c.AdminSeedFile(), OpsSeed: c.SeedFile("ops"), SysSeed: c.SeedFile("sys"),
 	}
 
 	for _, n := range c.LocalNodes() {
 		pids := map[Service]int{}
-		for _, s := range services() {
+		for _, s := range Services() {
 			pids[s] = 0
-			if c.isRunning(n.Name, s) {
-				pids[s] = c.state.Processes[processKey(n.Name, s)].PID
+			if c.IsRunning(n.Name, s) {
+				pids[s] = c.state.Processes[ProcessKey(n.Name, s)].PID
 			}
 		}
 
@@ -71,7 +71,7 @@ func (c *Cluster) writeDescription() error {
 		return nil
 	}
 
-	d := c.describe()
+	d := c.Describe()
 	if err := c.writeJSON("cluster.json", d); err != nil {
 		return err
 	}

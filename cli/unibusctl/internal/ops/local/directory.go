@@ -29,7 +29,7 @@ type Directory struct {
 
 	Inventory *inventory.Inventory // nil until the first start
 
-	withheldAccounts []bus.AppAccount // in the inventory file, but not in Inventory: see leftovers.go
+	withheldAccounts []bus.AppAccount // in the inventory file, but not in Inventory: see new_accounts.go
 	acceptedAccounts []bus.AppAccount // new accounts that this command may add without another check
 }
 
@@ -66,11 +66,14 @@ func (d *Directory) pki() pki.Dir { return pki.Dir(d.Path("pki")) }
 
 func (d *Directory) caFile() string { return d.pki().CACert(pki.ClientCA) }
 
-func (d *Directory) seedFile(name string) string { return d.Path("secrets", name+".nk") }
+// SeedFile returns the path of the named key in the secrets directory.
+func (d *Directory) SeedFile(name string) string { return d.Path("secrets", name+".nk") }
 
-func (d *Directory) adminSeedFile() string { return d.Path("admin.nk") }
+// AdminSeedFile returns the path of the first admin's key.
+func (d *Directory) AdminSeedFile() string { return d.Path("admin.nk") }
 
-func (d *Directory) logFile(node string, s Service) string {
+// LogFile returns the path of a service's log.
+func (d *Directory) LogFile(node string, s Service) string {
 	return d.Path(node, "log", string(s)+".log")
 }
 
@@ -92,14 +95,15 @@ func (d *Directory) WithDir(command string) bus.ShellLiteral {
 	return bus.ShellLiteral(command)
 }
 
-// detailf prints a line that appears in logs and with --verbose, but not normally on a terminal.
-func (d *Directory) detailf(format string, args ...any) {
+// Detailf prints a line that appears in logs and with --verbose, but not normally on a terminal.
+func (d *Directory) Detailf(format string, args ...any) {
 	if !d.IsStderrBrief() {
 		d.Infof(format, args...)
 	}
 }
 
-func (d *Directory) storeDir(node string) string { return d.Path(node, "state", "jetstream") }
+// StoreDir returns the directory of a node's JetStream store.
+func (d *Directory) StoreDir(node string) string { return d.Path(node, "state", "jetstream") }
 
 func (d *Directory) storeReportFile(node string) string { return d.Path(node, "store-report.json") }
 
@@ -116,7 +120,7 @@ func isTrustedOwner(owner, caller int) bool { return owner == caller || owner ==
 func (d *Directory) checkOwner() error {
 	info, err := os.Stat(d.Dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		return d.noClusterError()
+		return d.NoClusterError()
 	}
 	if err != nil || isTrustedOwner(proc.OwnerOf(info), os.Geteuid()) {
 		return err
@@ -130,7 +134,8 @@ func (d *Directory) checkOwner() error {
 	return bus.E(bus.Forbidden, "the cluster directory %s belongs to the user %s", d.Dir, owner).WithHint("repeat the command with sudo -u %s", owner)
 }
 
-func (d *Directory) noClusterError() error {
+// NoClusterError returns the error for a directory without a cluster.
+func (d *Directory) NoClusterError() error {
 	return bus.E(bus.Unavailable, "there is no cluster in %s", d.Dir).WithHint("%s", d.WithDir("unibusctl local up"))
 }
 
@@ -163,16 +168,20 @@ func (d *Directory) writeFile(name string, data []byte) error {
 	return localfile.Replace(d.Path(name), data, 0o600)
 }
 
-func (d *Directory) allMovedError() error {
+// AllMovedError returns the error for a cluster that has no node left on this host.
+func (d *Directory) AllMovedError() error {
 	return bus.E(bus.Conflict, "all nodes of the local cluster in %s have moved to their own hosts, and this directory is no longer needed", d.Dir).
 		WithHint("unibusctl cluster status")
 }
 
 // OperatorEndpoints returns the addresses and credentials with which the operator connects to the local nodes.
 func (d *Directory) OperatorEndpoints() nodes.Reach {
-	reach := nodes.Reach{CA: d.caFile(), OpsSeed: d.seedFile("ops")}
+	reach := nodes.Reach{CA: d.caFile(), OpsSeed: d.SeedFile("ops")}
 	for _, n := range d.LocalNodes() {
 		reach.NATS = append(reach.NATS, loopbackURL("tls", n.Ports.NATS))
 	}
 	return reach
 }
+
+// HasRun reports whether a process of the cluster was ever started.
+func (d *Directory) HasRun() bool { return localfile.Exists(d.Path(stateFile)) }

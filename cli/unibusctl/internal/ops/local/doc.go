@@ -1,5 +1,10 @@
-// Package local runs a three-node cluster on a single Linux host, as processes of the current user. It can later move
-// the nodes to separate hosts. The nodes use the same configuration as those installed by package deploy.
+// Package local runs a three-node cluster on a single Linux host, as processes of the current user. The nodes use the
+// same configuration as those installed by package deploy.
+//
+// This package does what systemd does on a deployed node. A [Directory] holds the cluster's files, a [Cluster] starts,
+// stops and checks its processes, a [Store] guards and repairs one node's data, and a [Supervisor] restarts what exits.
+// The commands are built on top: package startup has "local up", package apply changes a running cluster through package
+// rollout, and package grow moves the nodes to separate hosts.
 //
 // The whole cluster lives in one directory, which is also the first admin's unibusctl profile:
 //

@@ -1,11 +1,9 @@
 package local
 
 import (
-	"context"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/localfile"
@@ -17,37 +15,12 @@ import (
 // This file keeps two nodes that have lost their stores from outvoting the third: see nodeconf.NeedsOwnRoute.
 
 func (c *Cluster) lacksOwnRoute(n inventory.Node) bool {
-	return !nodeconf.HasOwnRoute(c.renderedLists(n)[nodeconf.SecretsConf])
+	return !nodeconf.HasOwnRoute(c.RenderedLists(n)[nodeconf.SecretsConf])
 }
 
-// protectOnceFormed gives the servers of a cluster that has just formed their routes to themselves. The caller must
-// hold the cluster's lock.
-func (c *Cluster) protectOnceFormed(ctx context.Context) error {
-	if !slices.ContainsFunc(c.LocalNodes(), c.lacksOwnRoute) || c.ReadLevel(ctx) < stream.Level13 {
-		return nil
-	}
-
-	// A reload would also load an edit that hasn't been tried. The next start adds the routes instead.
-	if c.natsConfEdit.failure != nil || len(c.serversWithEditedLocalConf()) > 0 {
-		return nil
-	}
-
-	digestsBefore, err := c.digests()
-	if err != nil {
-		return err
-	}
-	if err := c.Configure(ctx); err != nil {
-		return err
-	}
-	if err := c.reloadAccounts(ctx); err != nil { // which also waits until the servers have loaded the files
-		return err
-	}
-	return c.markStillUpToDate(digestsBefore)
-}
-
-// checkEmptyStart returns an error if two of the three nodes have lost their stores. Even with routes to themselves,
+// CheckEmptyStart returns an error if two of the three nodes have lost their stores. Even with routes to themselves,
 // they could outvote the third in its newest streams, so the operator must save its store first.
-func (c *Cluster) checkEmptyStart() error {
+func (c *Cluster) CheckEmptyStart() error {
 	if c.Inventory == nil || len(c.Inventory.Nodes) != stream.Replicas {
 		return nil
 	}
@@ -55,7 +28,7 @@ func (c *Cluster) checkEmptyStart() error {
 	isProtected := true
 	var empty, withStreams []string
 	for _, n := range c.LocalNodes() {
-		dir := filepath.Join(c.storeDir(n.Name), "jetstream")
+		dir := filepath.Join(c.StoreDir(n.Name), "jetstream")
 		streams, _ := fs.Glob(os.DirFS(dir), "*/streams/*") // it fails only for an invalid pattern
 		switch {
 		case len(streams) > 0:
@@ -73,10 +46,10 @@ func (c *Cluster) checkEmptyStart() error {
 			empty[0], empty[1], withStreams[0]).
 			WithHint("put back %s or %s. If both are lost, make a copy of %s, and then run unibusctl local restart NODE for each node, "+
 				"without waiting in between",
-				c.storeDir(empty[0]), c.storeDir(empty[1]), c.storeDir(withStreams[0]))
+				c.StoreDir(empty[0]), c.StoreDir(empty[1]), c.StoreDir(withStreams[0]))
 	}
 	return bus.E(bus.Conflict, "nodes %s and %s have no data, so they were not started: they could outvote %s, and every stream would be lost",
 		empty[0], empty[1], withStreams[0]).
 		WithHint("put back %s or %s. If both are lost, keep this directory, and restore a backup in another one: unibusctl help recover",
-			c.storeDir(empty[0]), c.storeDir(empty[1]))
+			c.StoreDir(empty[0]), c.StoreDir(empty[1]))
 }

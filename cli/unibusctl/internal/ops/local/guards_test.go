@@ -4,15 +4,8 @@ package local
 
 import (
 	"net"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
-
-	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 )
 
 func TestTrustedOwners(t *testing.T) {
@@ -23,33 +16,31 @@ func TestTrustedOwners(t *testing.T) {
 	}
 }
 
+// A supervisor whose start fails stops only what it has started itself.
 func TestFailedForegroundStartLeavesOthersRunning(t *testing.T) {
 	c := configuredCluster(t)
-	sleep, err := exec.LookPath("sleep")
+	useScript(t, c, "exit 0")
+	earlier, own := launchIdle(t, c.LogFile("n1", Membership)), launchIdle(t, c.LogFile("n2", Membership))
+	c.state.Processes[ProcessKey("n1", Membership)] = earlier
+	supervisor, err := c.BecomeSupervisor()
 	must(t, err)
-	sleep, err = filepath.EvalSymlinks(sleep)
-	must(t, err)
-	c.programs = map[Service]string{NATSServer: sleep, AuthCallout: sleep, Membership: sleep}
-	p, err := proc.Command{Path: sleep, Args: []string{"1000"}, Log: filepath.Join(t.TempDir(), "log")}.Launch()
-	must(t, err)
-	defer p.Signal(syscall.SIGKILL)          //nolint:errcheck // it ends by itself too
-	must(t, poll(t.Context(), func() error { // the kernel renames a process at the end of its exec
-		if now, _, err := proc.Inspect(p.PID); err != nil || now.Exe != filepath.Base(sleep) {
-			return os.ErrNotExist
-		}
-		return nil
-	}))
-	must(t, c.LoadState())
-	c.state.Processes[processKey("n1", Membership)] = p
+	c.state.Processes[ProcessKey("n2", Membership)] = own
 	must(t, c.saveState())
 
+	must(t, supervisor.Close(t.Context()))
+	if !earlier.IsAlive() || own.IsAlive() {
+		t.Errorf("the earlier process runs: %t; the supervisor's own: %t", earlier.IsAlive(), own.IsAlive())
+	}
+}
+
+func TestTakenPortIsRejected(t *testing.T) {
+	c := configuredCluster(t)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	defer l.Close() //nolint:errcheck // nothing was accepted
-	ports := []inventory.Ports{c.Inventory.Nodes[0].Ports, c.Inventory.Nodes[1].Ports, c.Inventory.Nodes[2].Ports}
+	ports := StandardPorts(0)
 	ports[0].NATS = l.Addr().(*net.TCPAddr).Port
-	err = c.Supervise(t.Context(), UpOptions{Ports: ports}, nil)
-	if err == nil || !strings.Contains(err.Error(), "is taken") || !p.IsAlive() {
-		t.Errorf("%v; the earlier process runs: %t", err, p.IsAlive())
+	if err := c.CheckPortsFree(Addresses{Ports: ports}); err == nil || !strings.Contains(err.Error(), "is taken") {
+		t.Errorf("got %v", err)
 	}
 }

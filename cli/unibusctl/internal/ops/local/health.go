@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"unibus.internal/bus"
@@ -19,6 +20,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/serverlog"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -57,18 +59,18 @@ func (c *Cluster) Status(ctx context.Context) (Status, error) {
 		return status, err
 	}
 	if c.Inventory == nil {
-		return status, c.noClusterError()
+		return status, c.NoClusterError()
 	}
 	if len(c.LocalNodes()) == 0 {
-		return status, c.allMovedError()
+		return status, c.AllMovedError()
 	}
 
 	status.Healthy = true
 	for _, n := range c.LocalNodes() {
-		rows, _ := nodes.MapConcurrently(services(), func(s Service) (ProcessStatus, error) {
+		rows, _ := nodes.MapConcurrently(Services(), func(s Service) (ProcessStatus, error) {
 			row := ProcessStatus{Node: n.Name, Service: string(s), Port: s.ports(n.Ports)[0], State: stateNotRunning}
-			if c.isRunning(n.Name, s) {
-				row.PID = c.state.Processes[processKey(n.Name, s)].PID
+			if c.IsRunning(n.Name, s) {
+				row.PID = c.state.Processes[ProcessKey(n.Name, s)].PID
 				row.State = stateHealthy
 				if err := c.probe(ctx, n, s); err != nil {
 					row.State = err.Error()
@@ -96,10 +98,10 @@ func (c *Cluster) Status(ctx context.Context) (Status, error) {
 	return status, nil
 }
 
-// waitHealthy waits until every local service is healthy. It fails immediately if a process exits, unless that is a
+// WaitHealthy waits until every local service is healthy. It fails immediately if a process exits, unless that is a
 // server that its own node has stopped. Meanwhile it starts any services that were left for this process to start. It
 // holds the cluster's lock only while it inspects the processes.
-func (c *Cluster) waitHealthy(ctx context.Context) error {
+func (c *Cluster) WaitHealthy(ctx context.Context) error {
 	timeout := cmp.Or(c.Invoked().Timeout, healthyTimeout)
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("the cluster is still not healthy after %s", timeout))
 	defer cancel()
@@ -107,7 +109,7 @@ func (c *Cluster) waitHealthy(ctx context.Context) error {
 	began := c.Now()
 	lastReported := ""
 	var exitErr error
-	err := poll(ctx, func() error {
+	err := Poll(ctx, func() error {
 		err := c.withLockSkippingInventory(ctx, func() error {
 			exitErr = cmp.Or(c.startServicesLeftToSupervisor(), c.checkNoneExited())
 			return nil
@@ -140,9 +142,9 @@ func (c *Cluster) startServicesLeftToSupervisor() error {
 		return nil
 	}
 
-	for _, s := range services() {
+	for _, s := range Services() {
 		for _, n := range c.LocalNodes() {
-			if _, listed := c.state.Processes[processKey(n.Name, s)]; listed || c.isHaltedServer(n.Name, s) {
+			if _, listed := c.state.Processes[ProcessKey(n.Name, s)]; listed || c.isHaltedServer(n.Name, s) {
 				continue
 			}
 			if err := errors.Join(c.start(n.Name, s), c.writeDescription()); err != nil { // also update cluster.json and env
@@ -156,14 +158,14 @@ func (c *Cluster) startServicesLeftToSupervisor() error {
 // checkNoneExited returns an error if a local service has exited, other than a server that its own node has halted. It
 // also fails if the disk or clock check has kept more than one server from starting.
 func (c *Cluster) checkNoneExited() error {
-	if refusals := c.listStartRefusals(); len(refusals) > 1 { // with two of the three servers blocked, there is no quorum
+	if refusals := c.ListStartRefusals(); len(refusals) > 1 { // with two of the three servers blocked, there is no quorum
 		return refusals[0]
 	}
 
-	for _, s := range services() {
+	for _, s := range Services() {
 		for _, n := range c.LocalNodes() {
-			if log := c.logFile(n.Name, s); !c.isRunning(n.Name, s) && !c.isHaltedServer(n.Name, s) {
-				return bus.E(bus.Internal, "%s (%s) has exited: %s", processKey(n.Name, s), c.programs[s], proc.LastLines(log, 2)).
+			if log := c.LogFile(n.Name, s); !c.IsRunning(n.Name, s) && !c.isHaltedServer(n.Name, s) {
+				return bus.E(bus.Internal, "%s (%s) has exited: %s", ProcessKey(n.Name, s), c.programs[s], proc.LastLines(log, 2)).
 					WithHint("read %s; to stop the other processes: %s", log, c.WithDir("unibusctl local down"))
 			}
 		}
@@ -175,12 +177,12 @@ func (c *Cluster) checkNoneExited() error {
 // starting by the disk or clock check.
 func (c *Cluster) probeAll(ctx context.Context) error {
 	for _, n := range c.LocalNodes() {
-		if c.wasStartRefused(n.Name) {
+		if c.WasStartRefused(n.Name) {
 			continue
 		}
-		for _, s := range services() {
+		for _, s := range Services() {
 			if err := c.probe(ctx, n, s); err != nil {
-				return fmt.Errorf("%s: %w", processKey(n.Name, s), err)
+				return fmt.Errorf("%s: %w", ProcessKey(n.Name, s), err)
 			}
 		}
 	}
@@ -262,4 +264,64 @@ func TryConnect(ctx context.Context, address string) error {
 		_ = conn.Close() // nothing was written
 	}
 	return err
+}
+
+// ExplainFailure adds the errors in the named servers' logs to healthErr.
+func (c *Cluster) ExplainFailure(healthErr error, nodeNames ...string) error {
+	for _, node := range nodeNames {
+		findFailure := func(lines int) string {
+			return serverlog.FindFailure(strings.Split(proc.LastLines(c.LogFile(node, NATSServer), lines), "\n"))
+		}
+		if c.IsRunning(node, NATSServer) {
+			if message := findFailure(50); message != "" { // a running server keeps logging after the error
+				healthErr = fmt.Errorf("%w (server log of %s: %s)", healthErr, node, message)
+			}
+		} else if message := findFailure(2); message != "" { // an exited server's error is at the end of its log
+			healthErr = fmt.Errorf("nats-server of %s exited (server log: %s)", node, message)
+		}
+	}
+	return healthErr
+}
+
+// IsServing reports whether all services of a node are running and healthy.
+func (c *Cluster) IsServing(ctx context.Context, n inventory.Node) bool {
+	return !slices.ContainsFunc(Services(), func(s Service) bool { return !c.IsRunning(n.Name, s) }) && !c.IsFailing(ctx, n)
+}
+
+// IsFailing reports whether a node has a running service that isn't healthy.
+func (c *Cluster) IsFailing(ctx context.Context, n inventory.Node) bool {
+	return slices.ContainsFunc(Services(), func(s Service) bool {
+		if !c.IsRunning(n.Name, s) || c.probe(ctx, n, s) == nil {
+			return false
+		}
+		return c.probe(ctx, n, s) != nil // ask again, because one slow response doesn't mean that the service is down
+	})
+}
+
+// CheckPublicName returns an error if this host can't reach the cluster under the name that clients use.
+func (c *Cluster) CheckPublicName(ctx context.Context) error {
+	n := c.LocalNodes()[0]
+	if n.Public == Loopback {
+		return nil
+	}
+	return c.getHealth(ctx, n.APIURL()+"/healthz")
+}
+
+// WaitForServers waits until every nats-server is healthy. It fails immediately if one isn't running.
+func (c *Cluster) WaitForServers(ctx context.Context) error {
+	for _, n := range c.LocalNodes() {
+		err := Poll(ctx, func() error {
+			if !c.IsRunning(n.Name, NATSServer) {
+				return nil // stop polling
+			}
+			return probeServer(ctx, n)
+		})
+		if err != nil {
+			return err
+		}
+		if !c.IsRunning(n.Name, NATSServer) {
+			return errors.New("the server of " + n.Name + " is not running")
+		}
+	}
+	return nil
 }

@@ -115,7 +115,7 @@ func (c *Cluster) rewriteCommand(node, match string) string {
 	case startsWith("nats"): // "nats --context unibus-sys", where "sys" names the key
 		key := strings.TrimPrefix(match, "nats --context unibus-")
 		return bus.Command("nats --server %s --tlsca %s --nkey %s", strings.Join(nodes.Reach{}.ForInventory(c.Inventory).NATS, ","),
-			c.caFile(), c.seedFile(key))
+			c.caFile(), c.SeedFile(key))
 	case startsWith("--dir pki"): // the flags of a pki command
 		return bus.Command("--dir %s --inventory %s", string(c.pki()), c.InventoryFile())
 	case startsWith(" " + c.Dir), strings.HasSuffix(match, " --dir"): // a local path, or a command that has its --dir: already rewritten
@@ -130,11 +130,11 @@ func (c *Cluster) rewriteCommand(node, match string) string {
 
 	// The only other match is "unibus-membership store VERB".
 	program := "unibus-membership"
-	if c.findPrograms() == nil {
+	if c.FindPrograms() == nil {
 		program = c.programs[Membership]
 	}
 	verb := match[strings.LastIndex(match, " ")+1:]
-	return bus.Command("%s store %s %s", program, verb, []string{"--dir", c.storeDir(targetNode)})
+	return bus.Command("%s store %s %s", program, verb, []string{"--dir", c.StoreDir(targetNode)})
 }
 
 // logCommand converts a journalctl command line into a command that shows the equivalent local log files: those of
@@ -144,7 +144,7 @@ func (c *Cluster) logCommand(node, journalctl string) string {
 	for _, unit := range unitPattern.FindAllStringSubmatch(journalctl, -1) {
 		for _, n := range c.LocalNodes() {
 			if node == "" || n.Name == node {
-				files = append(files, c.logFile(n.Name, Service(unit[1])))
+				files = append(files, c.LogFile(n.Name, Service(unit[1])))
 			}
 		}
 	}

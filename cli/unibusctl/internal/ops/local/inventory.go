@@ -20,7 +20,8 @@ import (
 )
 
 const (
-	loopback = "127.0.0.1"
+	// Loopback is the address at which this host always reaches its nodes.
+	Loopback = "127.0.0.1"
 	// inventoryMark starts the inventory of a local cluster. It distinguishes that file from a deployed cluster's
 	// inventory, which must never be rewritten.
 	inventoryMark  = "# Local cluster"
@@ -153,7 +154,7 @@ func plannedNodes(current *inventory.Inventory, host string, ports []inventory.P
 		planned = slices.Clone(current.Nodes)
 	} else {
 		for i, p := range StandardPorts(0) {
-			planned = append(planned, inventory.Node{Name: fmt.Sprintf("n%d", i+1), Public: loopback, Private: loopback, Ports: p})
+			planned = append(planned, inventory.Node{Name: fmt.Sprintf("n%d", i+1), Public: Loopback, Private: Loopback, Ports: p})
 		}
 	}
 

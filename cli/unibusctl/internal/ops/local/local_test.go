@@ -33,7 +33,8 @@ func configuredCluster(t *testing.T) *Cluster {
 	console := &term.Console{Err: term.NewScreen(io.Discard), Clock: time.Now, Env: func(string) string { return "" }}
 	c, err := Open(console, Options{Dir: t.TempDir(), Rand: rand.Reader})
 	must(t, err)
-	must(t, c.saveOptionsAndConfigure(t.Context(), UpOptions{}))
+	must(t, c.SaveOptions(Addresses{}))
+	must(t, c.Configure(t.Context()))
 	return c
 }
 
@@ -59,7 +60,7 @@ func TestStaleProcessesAreLeftAlone(t *testing.T) {
 	p, err := proc.Command{Path: sleep, Args: []string{"1000"}, Log: filepath.Join(t.TempDir(), "log")}.Launch()
 	must(t, err)
 	defer p.Signal(syscall.SIGKILL)          //nolint:errcheck // it ends by itself too
-	must(t, poll(t.Context(), func() error { // the kernel renames a process at the end of its exec
+	must(t, Poll(t.Context(), func() error { // the kernel renames a process at the end of its exec
 		if now, _, err := proc.Inspect(p.PID); err != nil || now.Exe != filepath.Base(sleep) {
 			return os.ErrNotExist
 		}
@@ -98,7 +99,7 @@ func TestCertificatesAreRenewed(t *testing.T) {
 		isRenewed bool
 	}{{300, false}, {380, true}} {
 		c.Console.(*term.Console).Clock = func() time.Time { return time.Now().AddDate(0, 0, tt.days) }
-		must(t, c.renewCertificates())
+		must(t, (&Supervisor{Cluster: c}).renewCertificates())
 		if isRenewed := !bytes.Equal(read(), first); isRenewed != tt.isRenewed {
 			t.Errorf("after %d days: renewed is %t", tt.days, isRenewed)
 		}
@@ -119,14 +120,14 @@ func TestRenewalLoadsNoEditedLocalConf(t *testing.T) {
 	t.Cleanup(func() { _ = server.Wait() })
 	running, _, err := proc.Inspect(server.Process.Pid)
 	must(t, err)
-	c.state.Processes = map[string]proc.Process{processKey("n2", NATSServer): running}
+	c.state.Processes = map[string]proc.Process{ProcessKey("n2", NATSServer): running}
 	c.saveLoadedConf("n2")
 	must(t, os.WriteFile(c.localConfFile("n2"), []byte("allow_non_tls: true\n"), 0o600))
-	must(t, c.renewCertificates()) // nothing is due yet
+	must(t, (&Supervisor{Cluster: c}).renewCertificates()) // nothing is due yet
 
 	c.Console.(*term.Console).Clock = func() time.Time { return time.Now().AddDate(0, 0, 380) }
 	for range 2 { // the renewal stays due
-		if err := c.renewCertificates(); err == nil || !strings.Contains(err.Error(), "n2 expire soon, but were not renewed") {
+		if err := (&Supervisor{Cluster: c}).renewCertificates(); err == nil || !strings.Contains(err.Error(), "n2 expire soon, but were not renewed") {
 			t.Errorf("got %v, want a refusal for n2", err)
 		}
 	}
@@ -140,7 +141,7 @@ func TestForeignDirectoriesAreRefused(t *testing.T) {
 		c := configuredCluster(t)
 		c.Dir, c.programs = t.TempDir(), map[Service]string{}
 		must(t, os.WriteFile(c.Path(name), []byte("UNIBUS_CLUSTER=production\n"), 0o600))
-		_, err := c.Up(t.Context(), UpOptions{})
+		err := c.PrepareDir()
 		if entries, _ := os.ReadDir(c.Dir); err == nil || !strings.Contains(err.Error(), "is left alone") || len(entries) != 1 {
 			t.Errorf("%s: %v, and %d files", name, err, len(entries))
 		}
@@ -153,7 +154,7 @@ func TestProfileKeepsAReplacedIdentity(t *testing.T) {
 	text, err := os.ReadFile(c.Path("profile.json"))
 	must(t, err)
 	must(t, c.writeFile("profile.json", bytes.Replace(text, []byte("admin.nk"), []byte("rotated.nk"), 1)))
-	must(t, c.saveOptionsAndConfigure(t.Context(), UpOptions{Host: "bus.lan"}))
+	must(t, c.SaveOptions(Addresses{Host: "bus.lan"}))
 	must(t, c.SaveProfile())
 	if text, _ = os.ReadFile(c.Path("profile.json")); !bytes.Contains(text, []byte("rotated.nk")) || !bytes.Contains(text, []byte("bus.lan")) {
 		t.Errorf("the profile: %s", text)

@@ -15,7 +15,7 @@ func (c *Cluster) warnOfEmptiedStreams(ctx context.Context, stopping ...string) 
 	}
 
 	holders := map[string][]string{}
-	for _, n := range c.runningServers() {
+	for _, n := range c.RunningServers() {
 		streams, _ := c.RunningAppStreams(ctx, n) // a server that doesn't respond may be what the restart repairs
 		for _, s := range streams {
 			// Once a cluster has grown to other hosts, they have the remaining replicas.

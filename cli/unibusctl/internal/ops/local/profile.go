@@ -19,7 +19,7 @@ import (
 func (d *Directory) SaveProfile() error {
 	p, err := client.OpenProfile(d.Getenv, d.Dir)
 	if bus.CodeOf(err) == bus.NotFound {
-		p = client.Profile{Name: profileName, Dir: d.Dir, CA: d.caFile(), Identity: d.adminSeedFile(), OpsSeed: d.seedFile("ops")}
+		p = client.Profile{Name: profileName, Dir: d.Dir, CA: d.caFile(), Identity: d.AdminSeedFile(), OpsSeed: d.SeedFile("ops")}
 		err = nil
 	}
 
@@ -35,10 +35,10 @@ func (d *Directory) SaveProfile() error {
 	return p.Save()
 }
 
-// linkProfile registers the cluster's directory as a unibusctl profile, and returns its name: "local" or, if that is
+// LinkProfile registers the cluster's directory as a unibusctl profile, and returns its name: "local" or, if that is
 // taken, "local-2" and so on. It selects the profile unless another one is selected. The name is a symbolic link, so
 // the profile disappears with the directory.
-func (d *Directory) linkProfile() (name string, err error) {
+func (d *Directory) LinkProfile() (name string, err error) {
 	for n := 1; ; n++ {
 		name = NumberedName(profileName, n)
 		link, err := client.ProfileDir(d.Getenv, name)

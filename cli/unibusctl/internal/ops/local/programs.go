@@ -31,8 +31,8 @@ const (
 // serverMemoryLimit is the GOMEMLIMIT of each nats-server.
 const serverMemoryLimit = "512MiB"
 
-// services returns the services in the order in which a node starts them.
-func services() []Service { return []Service{NATSServer, AuthCallout, Membership} }
+// Services returns the services in the order in which a node starts them.
+func Services() []Service { return []Service{NATSServer, AuthCallout, Membership} }
 
 // ports returns the ports in p on which the service listens, with its main port first.
 func (s Service) ports(p inventory.Ports) []int {
@@ -53,8 +53,8 @@ func (s Service) packagePath() string {
 	return "/usr/sbin/unibus-" + string(s)
 }
 
-// findPrograms locates the binary of each service, and caches the paths in c.programs.
-func (c *Cluster) findPrograms() error {
+// FindPrograms locates the binary of each service, and caches the paths in c.programs.
+func (c *Cluster) FindPrograms() error {
 	if c.programs != nil {
 		return nil
 	}
@@ -65,7 +65,7 @@ func (c *Cluster) findPrograms() error {
 	}
 
 	found := map[Service]string{}
-	for _, s := range services() {
+	for _, s := range Services() {
 		if found[s], err = findProgram(programCandidates(filepath.Dir(self), s)); err != nil {
 			return bus.E(bus.NotFound, "the binary %s is missing: it wasn't found in %s, %s or PATH",
 				filepath.Base(s.packagePath()), filepath.Dir(self), filepath.Dir(s.packagePath())).
@@ -110,12 +110,12 @@ func (c *Cluster) serviceCommand(node string, s Service) (proc.Command, error) {
 // defaultCommand returns the command that starts a node's service, with arguments and an environment like those of its
 // systemd unit, but without the operator's settings.
 func (c *Cluster) defaultCommand(node string, s Service) (proc.Command, error) {
-	if err := c.findPrograms(); err != nil {
+	if err := c.FindPrograms(); err != nil {
 		return proc.Command{}, err
 	}
 
 	etc := c.Path(node, "etc")
-	cmd := proc.Command{Path: c.programs[s], Env: map[string]string{}, Home: c.Path(node), Log: c.logFile(node, s)}
+	cmd := proc.Command{Path: c.programs[s], Env: map[string]string{}, Home: c.Path(node), Log: c.LogFile(node, s)}
 	if s == NATSServer {
 		cmd.Args = []string{"-c", filepath.Join(etc, "nats", "nats-server.conf")}
 		cmd.Env["GOMEMLIMIT"] = serverMemoryLimit
@@ -202,19 +202,6 @@ func (c *Cluster) digest(node string, s Service) (string, error) {
 	return hex.EncodeToString(h.Sum(nil)), nil
 }
 
-// digests returns the digest of each local service, keyed by processKey.
-func (c *Cluster) digests() (all map[string]string, err error) {
-	all = map[string]string{}
-	for _, n := range c.LocalNodes() {
-		for _, s := range services() {
-			if all[processKey(n.Name, s)], err = c.digest(n.Name, s); err != nil {
-				return nil, err
-			}
-		}
-	}
-	return all, nil
-}
-
 // hashFile writes a file's path and contents to the hash h.
 func hashFile(h io.Writer, path string) error {
 	f, err := os.Open(path)
@@ -225,4 +212,30 @@ func hashFile(h io.Writer, path string) error {
 	fmt.Fprintf(h, "%s\n", path)
 	_, err = io.Copy(h, f)
 	return err
+}
+
+// Program returns the path of a service's binary. FindPrograms must have succeeded.
+func (c *Cluster) Program(s Service) string { return c.programs[s] }
+
+// IsOutdated reports whether a service is running, and its binary or configuration has changed since it started.
+func (c *Cluster) IsOutdated(node string, s Service) (bool, error) {
+	if !c.IsRunning(node, s) {
+		return false, nil
+	}
+	digest, err := c.digest(node, s)
+	return err == nil && digest != c.Process(node, s).Digest, err
+}
+
+// MarkUpToDate records that a service has picked up its changed files without a restart, so that the next start of the
+// cluster doesn't restart it.
+func (c *Cluster) MarkUpToDate(node string, s Service) (err error) {
+	p := c.Process(node, s)
+	if !p.IsAlive() {
+		return nil
+	}
+	if p.Digest, err = c.digest(node, s); err != nil {
+		return err
+	}
+	c.state.Processes[ProcessKey(node, s)] = p
+	return c.saveState()
 }

@@ -39,7 +39,7 @@ func (c *Cluster) killReplayingServers(ctx context.Context, keys []string, timeo
 func (s *state) monitorPorts() map[string]int {
 	ports := map[string]int{}
 	for i, p := range s.Ports {
-		ports[processKey(fmt.Sprintf("n%d", i+1), NATSServer)] = p.Monitor
+		ports[ProcessKey(fmt.Sprintf("n%d", i+1), NATSServer)] = p.Monitor
 	}
 	return ports
 }

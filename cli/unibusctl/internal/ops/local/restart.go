@@ -5,8 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
 // Restart stops the processes of one node, starts them again, and waits until its nats-server accepts connections. It
@@ -35,7 +37,7 @@ func (c *Cluster) checkMayRestart(ctx context.Context, node string) error {
 	}
 
 	// Some settings pass every check and still stop a server, so don't try an edit on one of the last two.
-	if c.hasEditedLocalConf(node) && len(c.runningServers()) < len(c.LocalNodes()) {
+	if c.HasEditedLocalConf(node) && len(c.RunningServers()) < len(c.LocalNodes()) {
 		return bus.E(bus.Conflict, "nothing was stopped, because %s would load your edit of %s while another server is down", node, c.localConfFile(node)).
 			WithHint("undo the edit, or first start the other server: %s", bus.ShellLiteral(c.StartCommand()))
 	}
@@ -60,7 +62,7 @@ func (c *Cluster) waitForServerStart(ctx context.Context, node string) error {
 	defer cancel()
 
 	var startErr error
-	err = poll(ctx, func() error {
+	err = Poll(ctx, func() error {
 		if startErr = c.checkStartNotFailed(node); startErr != nil {
 			return nil // stop polling; startErr is returned below
 		}
@@ -69,7 +71,7 @@ func (c *Cluster) waitForServerStart(ctx context.Context, node string) error {
 		return monitor.Read(probeCtx, "/healthz?js-enabled-only=true", new(struct{})) // needs no quorum
 	})
 	if err != nil {
-		return bus.E(bus.Unavailable, "%w", err).WithHint("read %s", c.logFile(node, NATSServer))
+		return bus.E(bus.Unavailable, "%w", err).WithHint("read %s", c.LogFile(node, NATSServer))
 	}
 	return startErr
 }
@@ -83,11 +85,60 @@ func (c *Cluster) checkStartNotFailed(node string) error {
 		return cmp.Or(c.Store(node).checkDisk(), c.Store(node).checkClock())
 	}
 
-	server, wasStarted := c.state.Processes[processKey(node, NATSServer)]
+	server, wasStarted := c.state.Processes[ProcessKey(node, NATSServer)]
 	if !wasStarted || server.IsAlive() {
 		return nil
 	}
-	return bus.E(bus.Unavailable, "%w", c.explainFailure(errors.New("nats-server of "+node+" exited"), node)).
+	return bus.E(bus.Unavailable, "%w", c.ExplainFailure(errors.New("nats-server of "+node+" exited"), node)).
 		WithHint("read %s. If a setting has stopped the server, correct %s, and run the command again",
-			c.logFile(node, NATSServer), c.localConfFile(node))
+			c.LogFile(node, NATSServer), c.localConfFile(node))
+}
+
+// CheckRestart returns the named node, or an error if Restart would reject it.
+func (c *Cluster) CheckRestart(ctx context.Context, node string) (inventory.Node, error) {
+	if err := c.withNode(ctx, node, func() error { return c.checkMayRestart(ctx, node) }); err != nil {
+		return inventory.Node{}, err
+	}
+	return c.localNode(node)
+}
+
+// RestartServices stops some of a node's services, and returns once they have been launched again. If another process
+// is the supervisor, it launches them, so the caller must not hold the cluster's lock.
+func (c *Cluster) RestartServices(ctx context.Context, node string, which []Service) error {
+	var keys []string
+	for _, s := range which {
+		keys = append(keys, ProcessKey(node, s))
+	}
+
+	err := c.withNode(ctx, node, func() error {
+		if err := c.stop(ctx, keys); err != nil {
+			return err
+		}
+		if c.state.Supervisor.IsAlive() && c.state.Supervisor.PID != os.Getpid() {
+			return c.startNode(node)
+		}
+		for _, s := range which {
+			if err := c.start(node, s); err != nil {
+				return err
+			}
+		}
+		return errors.Join(c.writeDescription(), c.startRefusals[node])
+	})
+	if err != nil {
+		return err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.Invoked().Timeout, healthyTimeout))
+	defer cancel()
+	return Poll(ctx, func() error {
+		if err := c.LoadState(); err != nil {
+			return err
+		}
+		for _, key := range keys {
+			if _, isLaunched := c.state.Processes[key]; !isLaunched {
+				return bus.E(bus.Unavailable, "the supervisor has not started %s", key)
+			}
+		}
+		return nil
+	})
 }

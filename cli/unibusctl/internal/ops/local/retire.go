@@ -18,9 +18,9 @@ import (
 // Retire stops a local node permanently, and makes the remaining nodes connect to its replacement on another host. row
 // is the replacement's line for the inventory. The node's store stays on disk.
 func (c *Cluster) Retire(ctx context.Context, node, row string) error {
-	return c.withLock(ctx, func() error {
+	return c.WithLock(ctx, func() error {
 		if c.Inventory == nil {
-			return c.noClusterError()
+			return c.NoClusterError()
 		}
 
 		i := slices.IndexFunc(c.Inventory.Nodes, func(n inventory.Node) bool { return n.Name == node })
@@ -48,7 +48,7 @@ func (c *Cluster) Retire(ctx context.Context, node, row string) error {
 
 		// If something still answers on the node's monitoring port, the node may still be running, so undo the
 		// inventory change.
-		if IsLocal(old) && TryConnect(ctx, net.JoinHostPort(loopback, strconv.Itoa(old.Ports.Monitor))) == nil {
+		if IsLocal(old) && TryConnect(ctx, net.JoinHostPort(Loopback, strconv.Itoa(old.Ports.Monitor))) == nil {
 			return errors.Join(bus.E(bus.Conflict, "port %d of node %s is still in use by an unknown process (one not recorded in %s)",
 				old.Ports.Monitor, node, c.Path(stateFile)), c.writeNodeRows(oldRows))
 		}
@@ -63,36 +63,31 @@ func (c *Cluster) Retire(ctx context.Context, node, row string) error {
 // reloadRoutes regenerates the configuration after a node has moved, and makes the local servers reload it. Services
 // that were up to date still count as such, because they pick up everything that a move changes without a restart.
 func (c *Cluster) reloadRoutes(ctx context.Context) error {
-	digestsBefore, err := c.digests()
-	if err != nil {
-		return err
+	upToDate := map[string][]Service{}
+	for _, n := range c.LocalNodes() {
+		for _, s := range Services() {
+			isOutdated, err := c.IsOutdated(n.Name, s)
+			if err != nil {
+				return err
+			}
+			if !isOutdated {
+				upToDate[n.Name] = append(upToDate[n.Name], s)
+			}
+		}
 	}
 
 	if err := c.Configure(ctx); err != nil {
 		return err
 	}
 	for _, n := range c.LocalNodes() {
-		if err := c.reloadServer(n.Name); err != nil {
+		if err := c.ReloadServer(n.Name); err != nil {
 			return err
 		}
-	}
-
-	return c.markStillUpToDate(digestsBefore)
-}
-
-// markStillUpToDate updates the recorded configuration digests after a change that the processes picked up without a
-// restart, so that the next Up doesn't restart them. Only processes that matched digestsBefore are updated.
-func (c *Cluster) markStillUpToDate(digestsBefore map[string]string) error {
-	digestsNow, err := c.digests()
-	if err != nil {
-		return err
-	}
-
-	for key, p := range c.state.Processes {
-		if p.Digest == digestsBefore[key] {
-			p.Digest = digestsNow[key]
-			c.state.Processes[key] = p
+		for _, s := range upToDate[n.Name] {
+			if err := c.MarkUpToDate(n.Name, s); err != nil {
+				return err
+			}
 		}
 	}
-	return c.saveState()
+	return nil
 }

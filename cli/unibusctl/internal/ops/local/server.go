@@ -18,11 +18,11 @@ const (
 // Membership service requests this while the disk or the clock is faulty.
 func (s Store) HaltServer(ctx context.Context) error {
 	return s.cluster.withNode(ctx, s.node, func() error {
-		if !s.cluster.isRunning(s.node, NATSServer) {
+		if !s.cluster.IsRunning(s.node, NATSServer) {
 			return nil
 		}
 
-		key := processKey(s.node, NATSServer)
+		key := ProcessKey(s.node, NATSServer)
 		s.cluster.state.Halted = append(s.cluster.state.Halted, key)
 
 		// A timeout is ignored: a server that is blocked on a frozen disk exits once the disk responds.
@@ -43,11 +43,11 @@ func (s Store) ResumeServer(ctx context.Context) error {
 	}
 
 	return s.cluster.withNode(ctx, s.node, func() error {
-		if !s.isAwaitingResume() || s.cluster.isRunning(s.node, NATSServer) {
+		if !s.isAwaitingResume() || s.cluster.IsRunning(s.node, NATSServer) {
 			return nil
 		}
 
-		key := processKey(s.node, NATSServer)
+		key := ProcessKey(s.node, NATSServer)
 		if err := s.checkDisk(); err != nil {
 			return err
 		}

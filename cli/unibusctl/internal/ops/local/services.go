@@ -24,14 +24,16 @@ const stopTimeout = 15 * time.Second
 //
 // A nats-server isn't launched if its disk or clock is wrong. That isn't an error: the reason goes into
 // c.startRefusals, and start returns nil.
-//
-// extraEnv applies to this launch only, and doesn't count as part of the service's configuration.
-func (c *Cluster) start(node string, svc Service, extraEnv ...assignment) error {
+func (c *Cluster) start(node string, svc Service) error { return c.startWith(node, svc, nil) }
+
+// startWith is start with extra environment variables. They apply to this launch only, and don't count as part of the
+// service's configuration.
+func (c *Cluster) startWith(node string, svc Service, extraEnv map[string]string) error {
 	cmd, err := c.serviceCommand(node, svc)
 	if err != nil {
 		return err
 	}
-	applyAssignments(cmd.Env, extraEnv)
+	maps.Copy(cmd.Env, extraEnv)
 	digest, err := c.digest(node, svc) // a fingerprint of the service's configuration
 	if err != nil {
 		return err
@@ -51,7 +53,7 @@ func (c *Cluster) start(node string, svc Service, extraEnv ...assignment) error 
 	}
 
 	// Print only after the process is recorded, because writing to a closed pipe kills this command.
-	c.detailf("start %-14s pid %d", processKey(node, svc), p.PID)
+	c.Detailf("start %-14s pid %d", ProcessKey(node, svc), p.PID)
 
 	c.Store(node).startGuard()
 
@@ -92,11 +94,11 @@ func (c *Cluster) launchRecorded(node string, s Service, cmd proc.Command, diges
 func (c *Cluster) startNode(node string) error {
 	if c.state.Supervisor.IsAlive() {
 		// The supervisor starts every server that isn't listed as halted.
-		c.state.Halted = slices.DeleteFunc(c.state.Halted, func(k string) bool { return k == processKey(node, NATSServer) })
+		c.state.Halted = slices.DeleteFunc(c.state.Halted, func(k string) bool { return k == ProcessKey(node, NATSServer) })
 		return c.saveState()
 	}
 
-	for _, s := range services() {
+	for _, s := range Services() {
 		if err := c.start(node, s); err != nil {
 			return err
 		}
@@ -105,8 +107,8 @@ func (c *Cluster) startNode(node string) error {
 }
 
 func nodeProcessKeys(node string) (keys []string) {
-	for _, s := range services() {
-		keys = append(keys, processKey(node, s))
+	for _, s := range Services() {
+		keys = append(keys, ProcessKey(node, s))
 	}
 	return keys
 }
@@ -153,7 +155,7 @@ func (c *Cluster) stop(ctx context.Context, keys []string) error {
 	err := errors.Join(c.terminate(ctx, serviceKeys, stopTimeout), c.terminate(ctx, serverKeys, stopTimeout))
 
 	for _, key := range serverKeys {
-		if node, _, _ := strings.Cut(key, "/"); !c.isRunning(node, NATSServer) {
+		if node, _, _ := strings.Cut(key, "/"); !c.IsRunning(node, NATSServer) {
 			c.Store(node).waitForGuardExit(ctx)
 			c.Store(node).check("--thorough=0") // records what the store holds, for the check before the next start
 		}
@@ -195,7 +197,7 @@ func (c *Cluster) signalAndWait(ctx context.Context, keys []string, timeout time
 
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 	defer cancel()
-	return poll(ctx, func() error {
+	return Poll(ctx, func() error {
 		for _, key := range keys {
 			if p := c.state.Processes[key]; p.IsAlive() {
 				return fmt.Errorf("%s (pid %d) is still running", key, p.PID)
@@ -205,14 +207,15 @@ func (c *Cluster) signalAndWait(ctx context.Context, keys []string, timeout time
 	})
 }
 
-func (c *Cluster) reloadServer(node string) error {
+// ReloadServer tells a node's nats-server to load its files, without waiting for the outcome.
+func (c *Cluster) ReloadServer(node string) error {
 	c.saveLoadedConf(node)
-	return c.state.Processes[processKey(node, NATSServer)].Signal(syscall.SIGHUP)
+	return c.state.Processes[ProcessKey(node, NATSServer)].Signal(syscall.SIGHUP)
 }
 
 // withNode runs work under the cluster's lock, after checking that node is a node on this host.
 func (c *Cluster) withNode(ctx context.Context, node string, work func() error) error {
-	return c.withLock(ctx, func() error {
+	return c.WithLock(ctx, func() error {
 		if _, err := c.localNode(node); err != nil {
 			return err
 		}
@@ -223,7 +226,7 @@ func (c *Cluster) withNode(ctx context.Context, node string, work func() error) 
 // restartNode stops a node's services and starts them again. It returns an error if the disk or clock check keeps the
 // server from starting.
 func (c *Cluster) restartNode(ctx context.Context, node string) error {
-	if err := c.findPrograms(); err != nil { // fail before anything is stopped
+	if err := c.FindPrograms(); err != nil { // fail before anything is stopped
 		return err
 	}
 	if err := c.stop(ctx, nodeProcessKeys(node)); err != nil {

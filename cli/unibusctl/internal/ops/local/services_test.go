@@ -17,6 +17,7 @@ import (
 
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -40,7 +41,7 @@ func launchIdle(t *testing.T, log string) proc.Process {
 	p, err := proc.Command{Path: sleep, Args: []string{"1000"}, Log: log}.Launch()
 	must(t, err)
 	t.Cleanup(func() { must(t, p.Signal(syscall.SIGKILL)) })
-	must(t, poll(t.Context(), func() error { // the kernel renames a process at the end of its exec
+	must(t, Poll(t.Context(), func() error { // the kernel renames a process at the end of its exec
 		if now, _, err := proc.Inspect(p.PID); err != nil || now.Exe != filepath.Base(sleep) {
 			return os.ErrNotExist
 		}
@@ -76,7 +77,7 @@ func TestDownFindsAPendingStart(t *testing.T) {
 	for _, s := range []Service{Membership, storeCheck} {
 		c := configuredCluster(t)
 		useScript(t, c, "exit 0")
-		own, other := launchIdle(t, c.logFile("n1", s)), launchIdle(t, filepath.Join(t.TempDir(), "log"))
+		own, other := launchIdle(t, c.LogFile("n1", s)), launchIdle(t, filepath.Join(t.TempDir(), "log"))
 		c.state.Pending = pendingStart{Node: "n1", Service: s, Exe: own.Exe}
 		must(t, c.saveState())
 		_, err := c.Down(t.Context())
@@ -93,14 +94,14 @@ func TestDownFindsAPendingStart(t *testing.T) {
 func TestBadSettingsStopNothing(t *testing.T) {
 	c := configuredCluster(t)
 	useScript(t, c, `[ "$1 $SETTING" != "-check bad" ] || { echo SETTING is wrong; exit 78; }`)
-	p := launchIdle(t, c.logFile("n1", Membership))
+	p := launchIdle(t, c.LogFile("n1", Membership))
 	c.state.Processes["n1/membership"] = p
 	must(t, c.writeFile("membership.env", []byte("SETTING=bad\n")))
-	if err := c.stopOutdated(t.Context()); err == nil || !strings.Contains(err.Error(), "SETTING is wrong") || !p.IsAlive() {
+	if err := c.StopOutdated(t.Context(), map[string][]Service{"n1": Services(), "n2": Services()}); err == nil || !strings.Contains(err.Error(), "SETTING is wrong") || !p.IsAlive() {
 		t.Errorf("with a bad value: %v; the service runs: %t", err, p.IsAlive())
 	}
 	must(t, c.writeFile("membership.env", []byte("SETTING=good\n")))
-	if err := c.stopOutdated(t.Context()); err != nil || p.IsAlive() {
+	if err := c.StopOutdated(t.Context(), map[string][]Service{"n1": Services(), "n2": Services()}); err != nil || p.IsAlive() {
 		t.Errorf("with a good value: %v; the service runs: %t", err, p.IsAlive())
 	}
 }
@@ -109,17 +110,16 @@ func TestBadSettingsStopNothing(t *testing.T) {
 func TestRefusedConfigurationStopsNoServer(t *testing.T) {
 	c := configuredCluster(t)
 	useScript(t, c, `case "$1 $3" in "-t "*/n2/*) echo unknown field; exit 1; esac`)
-	p := launchIdle(t, c.logFile("n2", NATSServer))
-	c.state.Processes[processKey("n2", NATSServer)] = p
+	p := launchIdle(t, c.LogFile("n2", NATSServer))
+	c.state.Processes[ProcessKey("n2", NATSServer)] = p
 	must(t, c.saveState())
-	if _, err := c.reviewServerConfs(t.Context()); err == nil || !strings.Contains(err.Error(), "unknown field") {
+	if err := reviewAll(t, c); err == nil || !strings.Contains(err.Error(), "unknown field") {
 		t.Errorf("with a refused configuration: %v", err)
 	}
 
 	useScript(t, c, "exit 0")
-	_, err := c.reviewServerConfs(t.Context())
-	must(t, err)
-	if err := c.stopOutdated(t.Context()); err != nil || p.IsAlive() {
+	must(t, reviewAll(t, c))
+	if err := c.StopOutdated(t.Context(), map[string][]Service{"n1": Services(), "n2": Services()}); err != nil || p.IsAlive() {
 		t.Errorf("with a good configuration: %v; the server runs: %t", err, p.IsAlive())
 	}
 }
@@ -134,7 +134,7 @@ func TestOutdatedSyntaxInUseIsAccepted(t *testing.T) {
 	}{{"ping_interval: 30", false}, {"ping_interval: 30", true}, {"ping_interval: 40", false}} {
 		must(t, c.writeFile("nats.conf", []byte(step.text)))
 		must(t, c.Configure(t.Context()))
-		if _, err := c.reviewServerConfs(t.Context()); (err == nil) != step.isAccepted {
+		if err := reviewAll(t, c); (err == nil) != step.isAccepted {
 			t.Errorf("%+v: %v", step, err)
 		}
 		for _, n := range c.LocalNodes() {
@@ -171,7 +171,7 @@ func TestReplayingServerIsKilled(t *testing.T) {
 			must(t, c.LoadState())
 			c.state.Ports = []inventory.Ports{{Monitor: int(netip.MustParseAddrPort(monitor.Listener.Addr().String()).Port())}}
 			c.state.Processes["n1/nats"] = p
-			must(t, poll(t.Context(), func() error { // the kernel renames a process at the end of its exec
+			must(t, Poll(t.Context(), func() error { // the kernel renames a process at the end of its exec
 				if !p.IsAlive() {
 					return os.ErrNotExist
 				}
@@ -184,5 +184,41 @@ func TestReplayingServerIsKilled(t *testing.T) {
 				t.Errorf("the server was ended by %v, want %v", status.Signal(), test.want)
 			}
 		})
+	}
+}
+
+func reviewAll(t *testing.T, c *Cluster) error {
+	t.Helper()
+	files, err := c.Generate(t.Context(), c.Inventory, nil /* natsConfs */)
+	must(t, err)
+	for _, n := range c.LocalNodes() {
+		if _, err := c.ReviewFiles(t.Context(), n.Name, files[n.Name]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// A staged directory has the new files beside the operator's own, and the node's directory stays as it was.
+func TestStagingChangesNoNode(t *testing.T) {
+	c := configuredCluster(t)
+	must(t, os.WriteFile(c.localConfFile("n1"), []byte("trace: true"), 0o600))
+	must(t, c.writeFile("nats.conf", []byte("max_payload: 2MB")))
+	files, err := c.Generate(t.Context(), c.Inventory, nil /* natsConfs */)
+	must(t, err)
+
+	contains := func(dir, name, text string) bool {
+		data, err := os.ReadFile(filepath.Join(dir, name))
+		must(t, err)
+		return strings.Contains(string(data), text)
+	}
+	must(t, c.WithStaged("n1", files["n1"], func(dir string) error {
+		if !contains(dir, nodeconf.CommonConf, "2MB") || !contains(dir, nodeconf.LocalConf, "trace") {
+			t.Error("the staged directory lacks an edit")
+		}
+		return nil
+	}))
+	if contains(c.Path("n1", "etc"), nodeconf.CommonConf, "2MB") {
+		t.Error("the node has got the edit")
 	}
 }

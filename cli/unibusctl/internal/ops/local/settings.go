@@ -103,9 +103,9 @@ func (c *Cluster) readSettings(s Service) ([]assignment, error) {
 	return all, err
 }
 
-// warnAboutSettings warns about each line in the services' settings files that has no effect, or probably not the
+// WarnAboutSettings warns about each line in the services' settings files that has no effect, or probably not the
 // intended one.
-func (c *Cluster) warnAboutSettings() error {
+func (c *Cluster) WarnAboutSettings() error {
 	for _, s := range []Service{AuthCallout, Membership} {
 		settings, err := c.readSettings(s)
 		if err != nil {
@@ -130,12 +130,12 @@ func (c *Cluster) warnAboutSettings() error {
 	return nil
 }
 
-// checkSettings has the auth and membership services among the given process keys validate their new settings, so that
+// CheckSettings has the auth and membership services among the given process keys validate their new settings, so that
 // a typo is found before any running service is stopped.
-func (c *Cluster) checkSettings(keys []string) error {
+func (c *Cluster) CheckSettings(keys []string) error {
 	for _, n := range c.LocalNodes() {
 		for _, s := range []Service{AuthCallout, Membership} {
-			if !slices.Contains(keys, processKey(n.Name, s)) {
+			if !slices.Contains(keys, ProcessKey(n.Name, s)) {
 				continue
 			}
 			if line, err := c.checkService(n.Name, s); err != nil {
@@ -146,11 +146,11 @@ func (c *Cluster) checkSettings(keys []string) error {
 	return nil
 }
 
-// checkSettingsOfStopped returns an error if a line in a settings file would make a stopped service exit as soon as it
+// CheckSettingsOfStopped returns an error if a line in a settings file would make a stopped service exit as soon as it
 // starts. It ignores all other failures, because a problem on one node must not keep the other nodes from starting.
-func (c *Cluster) checkSettingsOfStopped() error {
+func (c *Cluster) CheckSettingsOfStopped() error {
 	for _, s := range []Service{AuthCallout, Membership} {
-		i := slices.IndexFunc(c.LocalNodes(), func(n inventory.Node) bool { return !c.isRunning(n.Name, s) })
+		i := slices.IndexFunc(c.LocalNodes(), func(n inventory.Node) bool { return !c.IsRunning(n.Name, s) })
 		if i < 0 || !localfile.Exists(c.SettingsFile(s)) {
 			continue
 		}
@@ -203,6 +203,6 @@ func (c *Cluster) badSettingsError(verb, node string, s Service, line int, err e
 	if line > 0 {
 		at = fmt.Sprintf("%s:%d", at, line)
 	}
-	return bus.E(bus.Invalid, "nothing was %s, because %s would not start: %w", verb, processKey(node, s), err).
+	return bus.E(bus.Invalid, "nothing was %s, because %s would not start: %w", verb, ProcessKey(node, s), err).
 		WithHint("check %s, and repeat the command", at)
 }

@@ -50,7 +50,7 @@ UNIBUS_STATE_DIR=/srv/state # new
 UNIBUS_LOG_FORMAT=json UNIBUS_LEASE=5s
 UNIBUS_LOG_FORMAT=text
 `)))
-	must(t, c.warnAboutSettings())
+	must(t, c.WarnAboutSettings())
 	want := `:1: UNIBUS_MAX_WEBSOCKET is not a setting of unibus-membership, did you mean UNIBUS_MAX_WEBSOCKETS?
 :2: UNIBUS_USER_TTL is a setting of unibus-authcallout, and not of unibus-membership
 :3: # and what follows it are part of the value of UNIBUS_STATE_DIR: put the value in quotes
@@ -66,13 +66,13 @@ func TestLineOfABadSettingIsNamed(t *testing.T) {
 	c := configuredCluster(t)
 	useScript(t, c, `[ "$B" != bad ] || { echo B is wrong; exit 78; }`)
 	must(t, c.writeFile("membership.env", []byte("A=good\n\nB=bad\nC=good\n")))
-	for _, err := range []error{c.checkSettings([]string{"n1/membership"}), c.checkSettingsOfStopped()} {
+	for _, err := range []error{c.CheckSettings([]string{"n1/membership"}), c.CheckSettingsOfStopped()} {
 		if e, ok := errors.AsType[*bus.Error](err); !ok || !strings.Contains(e.Hint, "membership.env:3") || !strings.Contains(e.Msg, "B is wrong") {
 			t.Errorf("%#v", err)
 		}
 	}
 	useScript(t, c, "echo the certificate is missing; exit 78")
-	if err := c.checkSettingsOfStopped(); err != nil {
+	if err := c.CheckSettingsOfStopped(); err != nil {
 		t.Errorf("a fault of one node keeps all from starting: %v", err)
 	}
 }

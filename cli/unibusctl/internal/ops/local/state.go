@@ -35,7 +35,7 @@ type state struct {
 	Supervisor proc.Process            `json:"supervisor,omitzero"`
 	Pending    pendingStart            `json:"pending,omitzero"`
 
-	Unaudited []string `json:"unaudited,omitempty"` // see auditLater
+	Unaudited []string `json:"unaudited,omitempty"` // changes that await their entry in the audit log
 }
 
 // pendingStart describes a process that may already run, although its pid is not saved yet.
@@ -61,30 +61,35 @@ func (s *state) recordStart(start pendingStart, p proc.Process) {
 		return
 	}
 
-	key := processKey(start.Node, start.Service)
+	key := ProcessKey(start.Node, start.Service)
 	s.Processes[key] = p
 	s.Halted = slices.DeleteFunc(s.Halted, func(k string) bool { return k == key })
 }
 
-func processKey(node string, s Service) string { return node + "/" + string(s) }
+// ProcessKey names a node's service, as in "n1/nats".
+func ProcessKey(node string, s Service) string { return node + "/" + string(s) }
 
 func isServerKey(key string) bool { return strings.HasSuffix(key, "/"+string(NATSServer)) }
 
-func (c *Cluster) isRunning(node string, s Service) bool {
-	return c.state.Processes[processKey(node, s)].IsAlive()
+// IsRunning reports whether a node's service is running.
+func (c *Cluster) IsRunning(node string, s Service) bool {
+	return c.state.Processes[ProcessKey(node, s)].IsAlive()
 }
 
 func (c *Cluster) isHalted(node string) bool {
-	return slices.Contains(c.state.Halted, processKey(node, NATSServer))
+	return slices.Contains(c.state.Halted, ProcessKey(node, NATSServer))
 }
 
 func (c *Cluster) isHaltedServer(node string, s Service) bool {
 	return s == NATSServer && c.isHalted(node)
 }
 
-// withLock takes the cluster's lock, reloads the state and the inventory, and runs work. No other command can change
-// the cluster meanwhile.
-func (c *Cluster) withLock(ctx context.Context, work func() error) error {
+// WithLock takes the cluster's lock, reloads the state and the inventory, and runs work. No other command can change
+// the cluster meanwhile. If this command holds the lock already, it only runs work.
+func (c *Cluster) WithLock(ctx context.Context, work func() error) error {
+	if c.lockFile != nil {
+		return work()
+	}
 	return c.withLockSkippingInventory(ctx, func() error {
 		if err := c.LoadInventory(); err != nil {
 			return err
@@ -93,9 +98,12 @@ func (c *Cluster) withLock(ctx context.Context, work func() error) error {
 	})
 }
 
-// withLockSkippingInventory takes the cluster's lock, reloads the state and runs work. Unlike withLock, it doesn't read the
+// withLockSkippingInventory takes the cluster's lock, reloads the state and runs work. Unlike WithLock, it doesn't read the
 // inventory, so it works even if that file is invalid.
 func (c *Cluster) withLockSkippingInventory(ctx context.Context, work func() error) error {
+	if c.lockFile != nil {
+		return work()
+	}
 	if err := c.checkOwner(); err != nil {
 		return err
 	}
@@ -124,7 +132,7 @@ func (c *Cluster) lock(ctx context.Context) error {
 
 	// poll repeats the function until it returns nil, or time runs out. So the function's result only says whether to
 	// try again. The outcome of the last attempt is kept in lockErr.
-	timeoutErr := poll(waitCtx, func() error {
+	timeoutErr := Poll(waitCtx, func() error {
 		var locked bool
 		if locked, lockErr = proc.TryLock(f); !locked && lockErr == nil {
 			return errors.New("locked") // another command has the lock, so try again
@@ -140,16 +148,22 @@ func (c *Cluster) lock(ctx context.Context) error {
 	return nil
 }
 
-func (c *Cluster) unlock() { _ = c.lockFile.Close() } // nothing was written
+func (c *Cluster) unlock() {
+	_ = c.lockFile.Close() // nothing was written
+	c.lockFile = nil
+}
 
-// askUnlocked releases the cluster's lock while ask waits for the operator, because the supervisor needs the lock to
+// ReleaseLock gives up the cluster's lock before the function passed to WithLock has returned.
+func (c *Cluster) ReleaseLock() { c.unlock() }
+
+// AskUnlocked releases the cluster's lock while ask waits for the operator, because the supervisor needs the lock to
 // restart a process. It returns an error if a process was started or stopped meanwhile, or the inventory was edited,
 // because the answer may then be outdated.
-func (c *Cluster) askUnlocked(ctx context.Context, ask func() error) error {
+func (c *Cluster) AskUnlocked(ctx context.Context, ask func() error) error {
 	snapshot := func() string {
 		state, _ := os.ReadFile(c.Path(stateFile)) // a missing file shows up as a change too
 		inventoryText, _ := userfile.ReadFile(c.Path(inventory.FileName), userfile.MaxFileSize)
-		return fmt.Sprint(string(state), string(inventoryText), len(c.runningServers()))
+		return fmt.Sprint(string(state), string(inventoryText), len(c.RunningServers()))
 	}
 
 	before := snapshot()
@@ -188,7 +202,7 @@ func (c *Cluster) reconcilePendingStart() {
 		return
 	}
 	c.state.Pending = pendingStart{}
-	if p, found := proc.FindLaunched(pending.Exe, c.logFile(pending.Node, pending.Service)); found {
+	if p, found := proc.FindLaunched(pending.Exe, c.LogFile(pending.Node, pending.Service)); found {
 		c.state.recordStart(pending, p)
 	}
 }
@@ -212,3 +226,25 @@ func (s *state) forgetForeignProcesses() {
 }
 
 func (c *Cluster) saveState() error { return c.writeJSON(stateFile, c.state) }
+
+// RunningServers returns the local nodes whose nats-server is running.
+func (c *Cluster) RunningServers() []inventory.Node {
+	return slices.DeleteFunc(c.LocalNodes(), func(n inventory.Node) bool { return !c.IsRunning(n.Name, NATSServer) })
+}
+
+// Process returns the recorded process of a node's service, which may have exited. It is zero if there is none.
+func (c *Cluster) Process(node string, s Service) proc.Process {
+	return c.state.Processes[ProcessKey(node, s)]
+}
+
+// HasProcesses reports whether any service is recorded as started, even if it has exited since.
+func (c *Cluster) HasProcesses() bool { return len(c.state.Processes) > 0 }
+
+// Unaudited returns the changes that were made while the audit log couldn't be written.
+func (c *Cluster) Unaudited() []string { return slices.Clone(c.state.Unaudited) }
+
+// SetUnaudited saves the changes that still have to be written to the audit log.
+func (c *Cluster) SetUnaudited(changes []string) error {
+	c.state.Unaudited = changes
+	return c.saveState()
+}

@@ -31,13 +31,13 @@ func watcherKey(node string) string { return strings.TrimPrefix(node, "n") }
 // command returns the command "unibus-membership store VERB" for a node, as the systemd units would run it. If the
 // binaries can't be found, it returns an error and the command is unusable.
 func (s Store) command(verb string, args ...string) (proc.Command, error) {
-	err := s.cluster.findPrograms()
+	err := s.cluster.FindPrograms()
 	if verb == "check" || verb == "watch" || verb == "catch-up" { // only these verbs take the path of the nats-server binary
 		args = append(args, "--server", s.cluster.programs[NATSServer])
 	}
 	return proc.Command{
-		Path: s.cluster.programs[Membership], Home: s.cluster.Path(s.node), Log: s.cluster.logFile(s.node, storeCheck),
-		Args: append([]string{"store", verb, "--dir", s.cluster.storeDir(s.node), "--report", s.cluster.storeReportFile(s.node)}, args...),
+		Path: s.cluster.programs[Membership], Home: s.cluster.Path(s.node), Log: s.cluster.LogFile(s.node, storeCheck),
+		Args: append([]string{"store", verb, "--dir", s.cluster.StoreDir(s.node), "--report", s.cluster.storeReportFile(s.node)}, args...),
 	}, err
 }
 
@@ -111,8 +111,8 @@ func (s Store) Empty(ctx context.Context) error {
 		if err := s.keepOld(); err != nil { // of an interrupted run
 			return err
 		}
-		oldStore := filepath.Join(s.cluster.storeDir(s.node), remote.RetiredStoreName)
-		if err := os.Rename(filepath.Join(s.cluster.storeDir(s.node), "jetstream"), oldStore); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		oldStore := filepath.Join(s.cluster.StoreDir(s.node), remote.RetiredStoreName)
+		if err := os.Rename(filepath.Join(s.cluster.StoreDir(s.node), "jetstream"), oldStore); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 
@@ -125,12 +125,12 @@ func (s Store) Empty(ctx context.Context) error {
 
 // keepOld moves the store that Empty has taken out of service to those of earlier refills.
 func (s Store) keepOld() error {
-	oldStore := filepath.Join(s.cluster.storeDir(s.node), remote.RetiredStoreName)
+	oldStore := filepath.Join(s.cluster.StoreDir(s.node), remote.RetiredStoreName)
 	if !localfile.Exists(oldStore) {
 		return nil
 	}
 
-	dir := filepath.Join(s.cluster.storeDir(s.node), remote.OldStoresName)
+	dir := filepath.Join(s.cluster.StoreDir(s.node), remote.OldStoresName)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
@@ -190,7 +190,7 @@ func (s Store) ClearDamage(ctx context.Context, stream string) error {
 // OverrideWait tells a node to stop waiting for a missing node, and to recover a stream without it.
 func (s Store) OverrideWait(ctx context.Context, stream string) error {
 	return s.cluster.withNode(ctx, s.node, func() error {
-		for _, n := range s.cluster.runningServers() { // the recovery may restart each of them
+		for _, n := range s.cluster.RunningServers() { // the recovery may restart each of them
 			if err := s.cluster.checkServerConf(ctx, n.Name); err != nil {
 				return err
 			}

@@ -6,11 +6,13 @@ import (
 	"errors"
 	"maps"
 	"os"
+	"slices"
 	"syscall"
 	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -26,86 +28,43 @@ const (
 	supervisorLockFile = "supervisor.lock"
 )
 
-// Supervise starts the cluster as Up does, and then stays in the foreground. It calls ready once the cluster is
-// healthy. From then on, it restarts services that exit, rotates their logs and renews the certificates. When ctx is
-// canceled or the last node has moved to another host, it stops the cluster and returns nil.
-//
-// It has four phases. An error in one is kept in err, and skips the work of the following ones, but the last phase
-// always cleans up.
-func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started) error) (err error) {
-	if err := c.prepareDir(); err != nil {
-		return err
+// Supervisor is this process in its role of keeping the cluster's processes running.
+type Supervisor struct {
+	*Cluster
+	supervisorLock *os.File
+	leaveRunning   map[string]proc.Process // the processes that Close must not stop
+}
+
+// BecomeSupervisor makes this process the cluster's only supervisor. The caller must hold the cluster's lock, and must
+// call Close on the result.
+func (c *Cluster) BecomeSupervisor() (*Supervisor, error) {
+	self, _, err := proc.Inspect(os.Getpid())
+	if err != nil {
+		return nil, err
+	}
+	supervisorLock, err := c.lockSupervisor()
+	if err != nil {
+		return nil, err
 	}
 
-	// Phase 1: become the supervisor, and start the services.
-	var supervisorLock *os.File
-	var startedKeys []string
-	var leaveRunning map[string]proc.Process // the processes that the cleanup must not stop
-	err = c.withLock(ctx, func() error {
-		leaveRunning = maps.Clone(c.state.Processes) // the cluster may already be running in the background
-		if err := c.checkLevelBeforeUp(ctx); err != nil {
-			return err
-		}
-		if supervisorLock, err = c.lockSupervisor(); err != nil {
-			return err
-		}
-		if c.Inventory != nil && len(c.LocalNodes()) == 0 {
-			return nil // all nodes have moved away
-		}
-		if c.state.Supervisor, _, err = proc.Inspect(os.Getpid()); err != nil {
-			return err
-		}
-		startedKeys, err = c.startAll(ctx, o)
-		return err
-	})
+	c.state.Supervisor = self
+	alreadyRunning := maps.Clone(c.state.Processes) // the cluster may be running in the background
+	return &Supervisor{Cluster: c, supervisorLock: supervisorLock, leaveRunning: alreadyRunning}, nil
+}
 
-	// Without the supervisor's lock, nothing was started, so there is nothing to clean up.
-	if supervisorLock == nil {
-		return err
-	}
-	defer supervisorLock.Close() //nolint:errcheck // nothing was written
+// Close stops the cluster's processes, even if ctx is canceled, and ends the supervision. Unless KeepRunning was
+// called, it leaves alone those that ran before BecomeSupervisor.
+func (s *Supervisor) Close(ctx context.Context) error {
+	defer s.supervisorLock.Close() //nolint:errcheck // nothing was written
 
-	// Phase 2: wait until the cluster is healthy. If phase 1 failed, finishOrAbortUp passes its error on.
-	if len(c.LocalNodes()) > 0 {
-		var started Started
-		started, err = c.finishOrAbortUp(ctx, o, startedKeys, err)
-		if err == nil && c.awaitsConversion { // keep running, because the conversion needs the servers
-			c.Warn(c.waitingError())
-		} else if err == nil {
-			err = ready(started)
-		}
-	}
-
-	// Phase 3: supervise. The start has succeeded, so all processes are ours now, including those that ran before.
-	if err == nil {
-		leaveRunning = nil
-		proc.NotifyReady()
-		if c.natsConfEdit.failure != nil { // an edit of nats.conf was rolled back
-			c.Warn(c.natsConfEdit.failure)
-		}
-		if c.accountRefusal != nil {
-			c.Warn(c.accountRefusal)
-		}
-		for _, refusal := range c.listStartRefusals() { // servers that a disk or clock check kept from starting; the other nodes serve clients meanwhile
-			c.Warn(refusal)
-		}
-		c.keepRunning(ctx) // blocks until it is time to stop
-	}
-
-	// Phase 4: stop every process that isn't in leaveRunning. A requested stop isn't a failure, even during the start.
-	if ctx.Err() != nil {
-		err = nil
-	}
-	ctx = context.WithoutCancel(ctx)
-	stopErr := c.withLockSkippingInventory(ctx, func() error {
-		keysToStop := c.state.startedSince(leaveRunning)
-		if len(keysToStop) == 0 {
+	return s.withLockSkippingInventory(context.WithoutCancel(ctx), func() error {
+		keys := s.state.startedSince(s.leaveRunning)
+		if len(keys) == 0 {
 			return nil
 		}
-		c.Infof("Stopping the cluster; its data is kept in %s.", c.ShortDir())
-		return errors.Join(c.stop(ctx, keysToStop), c.writeDescription())
+		s.Infof("Stopping the cluster; its data is kept in %s.", s.ShortDir())
+		return s.Stop(ctx, keys)
 	})
-	return errors.Join(err, stopErr)
 }
 
 // startedSince returns the keys of the recorded processes that aren't in earlier.
@@ -140,25 +99,26 @@ func (r *restartBackoff) allowRestart(now time.Time) bool {
 	return true
 }
 
-// keepRunning is the supervisor's loop. It restarts services that have exited and periodically renews the certificates,
+// KeepRunning is the supervisor's loop. It restarts services that have exited and periodically renews the certificates,
 // until ctx is canceled or no node is left on this host. It reloads the state in each round, because other commands
 // also stop nodes.
-func (c *Cluster) keepRunning(ctx context.Context) {
+func (s *Supervisor) KeepRunning(ctx context.Context) {
+	s.leaveRunning = nil // the start has succeeded, so all processes are ours now
 	backoffs := map[string]*restartBackoff{}
-	renewedAt := c.Now()
+	renewedAt := s.Now()
 	lastReported := ""
 
-	for len(c.LocalNodes()) > 0 || c.Inventory == nil { // a nil inventory hasn't been loaded yet
+	for len(s.LocalNodes()) > 0 || s.Inventory == nil { // a nil inventory hasn't been loaded yet
 		if stream.Pause(ctx, superviseInterval) != nil {
 			return
 		}
 		proc.ReapChildren() // collect the exit status of child processes
 
-		err := c.withLockSkippingInventory(ctx, func() error {
-			err := errors.Join(c.LoadInventory(), c.restartExited(ctx, backoffs)) // if the inventory is invalid, the previous one stays in use
-			if c.Now().Sub(renewedAt) > renewInterval {
-				renewedAt = c.Now()
-				err = errors.Join(err, c.renewCertificates())
+		err := s.withLockSkippingInventory(ctx, func() error {
+			err := errors.Join(s.LoadInventory(), s.restartExited(ctx, backoffs)) // if the inventory is invalid, the previous one stays in use
+			if s.Now().Sub(renewedAt) > renewInterval {
+				renewedAt = s.Now()
+				err = errors.Join(err, s.renewCertificates())
 			}
 			return err
 		})
@@ -167,41 +127,41 @@ func (c *Cluster) keepRunning(ctx context.Context) {
 			lastReported = ""
 		} else if err.Error() != lastReported && ctx.Err() == nil { // warn once and continue, because the other services still need supervising
 			lastReported = err.Error()
-			c.Warn(err)
+			s.Warn(err)
 		}
 	}
-	c.Infof("%v", c.allMovedError())
+	s.Infof("%v", s.AllMovedError())
 }
 
 // restartExited restarts the local services and store helper processes that have exited, subject to each one's backoff.
 // It doesn't restart a server that was stopped on purpose (halted). It also rotates the logs. It continues after
 // errors, and returns them all.
-func (c *Cluster) restartExited(ctx context.Context, backoffs map[string]*restartBackoff) (err error) {
+func (s *Supervisor) restartExited(ctx context.Context, backoffs map[string]*restartBackoff) (err error) {
 	mayRestart := func(key string) bool {
 		if backoffs[key] == nil {
 			backoffs[key] = &restartBackoff{}
 		}
-		return backoffs[key].allowRestart(c.Now())
+		return backoffs[key].allowRestart(s.Now())
 	}
 
-	for _, n := range c.LocalNodes() {
-		for _, s := range services() {
-			err = errors.Join(err, proc.RotateLog(c.logFile(n.Name, s)))
-			if c.isRunning(n.Name, s) || c.isHaltedServer(n.Name, s) || !mayRestart(processKey(n.Name, s)) {
+	for _, n := range s.LocalNodes() {
+		for _, svc := range Services() {
+			err = errors.Join(err, proc.RotateLog(s.LogFile(n.Name, svc)))
+			if s.IsRunning(n.Name, svc) || s.isHaltedServer(n.Name, svc) || !mayRestart(ProcessKey(n.Name, svc)) {
 				continue
 			}
-			err = errors.Join(err, c.restartService(ctx, n.Name, s))
+			err = errors.Join(err, s.restartService(ctx, n.Name, svc))
 		}
 
 		// While its server runs, a node also needs two helper processes: one checks the store in the background, and
 		// the guard kills the server if the disk under the store is swapped.
-		err = errors.Join(err, proc.RotateLog(c.logFile(n.Name, storeCheck)))
-		if c.isRunning(n.Name, NATSServer) && !c.state.Watchers[watcherKey(n.Name)].IsAlive() &&
-			mayRestart(processKey(n.Name, storeCheck)) {
-			c.Store(n.Name).restartWatch()
+		err = errors.Join(err, proc.RotateLog(s.LogFile(n.Name, storeCheck)))
+		if s.IsRunning(n.Name, NATSServer) && !s.state.Watchers[watcherKey(n.Name)].IsAlive() &&
+			mayRestart(ProcessKey(n.Name, storeCheck)) {
+			s.Store(n.Name).restartWatch()
 		}
-		if c.Store(n.Name).needsGuard() && mayRestart(processKey(n.Name, storeGuard)) {
-			c.Store(n.Name).startGuard()
+		if s.Store(n.Name).needsGuard() && mayRestart(ProcessKey(n.Name, storeGuard)) {
+			s.Store(n.Name).startGuard()
 		}
 	}
 	return err
@@ -209,16 +169,16 @@ func (c *Cluster) restartExited(ctx context.Context, backoffs map[string]*restar
 
 // restartService starts a service that has exited, and refreshes cluster.json. It returns an error if a server is kept
 // from starting by its configuration, disk or clock.
-func (c *Cluster) restartService(ctx context.Context, node string, s Service) error {
-	if s == NATSServer {
-		if err := c.checkServerConf(ctx, node); err != nil {
+func (s *Supervisor) restartService(ctx context.Context, node string, svc Service) error {
+	if svc == NATSServer {
+		if err := s.checkServerConf(ctx, node); err != nil {
 			return bus.E(bus.Invalid, "nats-server of %s has exited, and starts again once its configuration is corrected: %w", node, err)
 		}
 	}
 
-	log := c.logFile(node, s)
-	c.Infof("%s has exited, and is being restarted. The last line of %s: %s", processKey(node, s), log, proc.LastLines(log, 1))
-	return errors.Join(c.start(node, s), c.writeDescription(), c.startRefusals[node])
+	log := s.LogFile(node, svc)
+	s.Infof("%s has exited, and is being restarted. The last line of %s: %s", ProcessKey(node, svc), log, proc.LastLines(log, 1))
+	return errors.Join(s.start(node, svc), s.writeDescription(), s.startRefusals[node])
 }
 
 // lockSupervisor takes the file lock that a supervisor holds while it runs, or returns a bus.Conflict error if another
@@ -244,7 +204,8 @@ func (c *Cluster) lockSupervisor() (*os.File, error) {
 		WithHint("to apply a change, restart that service or container. To see its processes: %s", c.WithDir("unibusctl local status"))
 }
 
-func (c *Cluster) checkNotSupervised() error {
+// CheckNotSupervised returns a bus.Conflict error if a supervisor is running.
+func (c *Cluster) CheckNotSupervised() error {
 	f, err := c.lockSupervisor()
 	if err != nil {
 		return err
@@ -261,7 +222,7 @@ func (c *Cluster) stopSupervisor(ctx context.Context) (wasRunning bool, err erro
 
 	supervisor := c.state.Supervisor
 	if !supervisor.IsAlive() {
-		return false, c.checkNotSupervised() // a supervisor in another container shows only by its lock
+		return false, c.CheckNotSupervised() // a supervisor in another container shows only by its lock
 	}
 
 	if err := supervisor.Signal(syscall.SIGTERM); err != nil {
@@ -270,10 +231,47 @@ func (c *Cluster) stopSupervisor(ctx context.Context) (wasRunning bool, err erro
 
 	ctx, cancel := context.WithTimeout(ctx, supervisorStopTimeout)
 	defer cancel()
-	return true, poll(ctx, func() error {
+	return true, Poll(ctx, func() error {
 		if supervisor.IsAlive() {
 			return bus.E(bus.Unavailable, "the process that supervises the local cluster (pid %d) is still running", supervisor.PID)
 		}
 		return nil
 	})
+}
+
+// renewCertificates replaces the local nodes' certificates if they expire soon, and makes nats-server reload them. The
+// Membership service notices the new files automatically.
+func (s *Supervisor) renewCertificates() error {
+	edited := s.serversWithEditedLocalConf()
+	var blocked error
+	for _, n := range s.LocalNodes() {
+		if _, err := s.pki().Ensure(s.Issuer(), s.Inventory, n); err != nil {
+			return err
+		}
+
+		files, err := s.pki().NodeFiles(s.Inventory.Path, n.Name)
+		if err != nil {
+			return err
+		}
+
+		// A reload would also load an edited local.conf, unchecked. In that case, only find out whether a renewal is due.
+		isBlocked := slices.Contains(edited, n.Name)
+		changes, err := remote.Install(files, s.Path(n.Name, "etc"), isBlocked /* dryRun */)
+		switch {
+		case err != nil:
+			return err
+		case len(changes) == 0:
+			continue
+		case isBlocked:
+			blocked = bus.E(bus.Conflict, "the certificates of %s expire soon, but were not renewed, because that would load your edit of %s",
+				n.Name, s.localConfFile(n.Name)).WithHint("undo the edit, or apply it by restarting the service or container that runs the cluster")
+			continue
+		}
+
+		s.Infof("renewed the certificates of %s", n.Name)
+		if err := s.ReloadServer(n.Name); err != nil {
+			return err
+		}
+	}
+	return blocked
 }

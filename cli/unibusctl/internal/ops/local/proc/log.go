@@ -40,3 +40,24 @@ func LastLines(path string, n int) string {
 	lines := strings.Split(strings.TrimRight(string(tail), "\n"), "\n")
 	return strings.Join(lines[max(0, len(lines)-n):], "\n")
 }
+
+// LogSize returns the length of a log in bytes, or 0 if it can't be read.
+func LogSize(path string) int64 {
+	info, err := os.Stat(path)
+	if err != nil {
+		return 0
+	}
+	return info.Size()
+}
+
+// LinesSince returns the lines that were added to a log since it had the given size, or nil if it can't be read.
+func LinesSince(path string, size int64) []string {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return nil
+	}
+	if size <= int64(len(text)) { // otherwise the log has been rotated, so all of it is new
+		text = text[size:]
+	}
+	return strings.Split(strings.TrimRight(string(text), "\n"), "\n")
+}

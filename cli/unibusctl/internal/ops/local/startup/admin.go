@@ -1,4 +1,4 @@
-package local
+package startup
 
 import (
 	"context"
@@ -11,19 +11,20 @@ import (
 	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/localfile"
+	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/internal/natsd/stream"
 )
 
 const bootstrapTimeout = time.Minute
 
-// bootstrap registers the first admin if the cluster has never had a user, unless noAdmin is set. It returns whether
+// bootstrap registers the first admin if the cluster has never had a user, unless NoAdmin is set. It returns whether
 // the cluster had no users, and its storage format level.
-func (c *Cluster) bootstrap(ctx context.Context, noAdmin bool) (wasEmpty bool, level stream.Level, err error) {
+func (s *starter) bootstrap(ctx context.Context) (wasEmpty bool, level stream.Level, err error) {
 	ctx, cancel := context.WithTimeout(ctx, bootstrapTimeout)
 	defer cancel()
 
 	attempt := func() error {
-		live, err := c.Live(ctx, c.OperatorEndpoints())
+		live, err := s.Live(ctx, s.OperatorEndpoints())
 		if err != nil {
 			return err
 		}
@@ -34,22 +35,22 @@ func (c *Cluster) bootstrap(ctx context.Context, noAdmin bool) (wasEmpty bool, l
 			return nil // the cluster has had users before
 		}
 		wasEmpty = true
-		if noAdmin {
+		if s.NoAdmin {
 			return nil
 		}
 
-		key, err := c.loadOrCreateAdminKey()
+		key, err := s.loadOrCreateAdminKey()
 		if err != nil {
 			return err
 		}
-		live.View.SetFirstStream(c.firstStream)
+		live.View.SetFirstStream(s.firstStream)
 		_, err = live.Bootstrap(ctx, key, "admin")
 		return err
 	}
 
 	// Retry while the cluster is unavailable, because a busy host may miss the short timeout of one attempt. The
 	// outcome is in err.
-	_ = poll(ctx, func() error {
+	_ = local.Poll(ctx, func() error {
 		if err = attempt(); clierr.ExitCode(err) == clierr.ExitUnavailable {
 			return err
 		}
@@ -63,27 +64,27 @@ func (c *Cluster) bootstrap(ctx context.Context, noAdmin bool) (wasEmpty bool, l
 
 // loadOrCreateAdminKey returns the admin's public key, first generating and saving a seed if there is none. The seed is
 // saved before the key is registered, because an admin whose seed is lost is useless.
-func (c *Cluster) loadOrCreateAdminKey() (bus.UserKey, error) {
-	if !localfile.Exists(c.adminSeedFile()) {
-		pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, nkeys.AlgEd25519, c.Rand)
+func (s *starter) loadOrCreateAdminKey() (bus.UserKey, error) {
+	if !localfile.Exists(s.AdminSeedFile()) {
+		pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, nkeys.AlgEd25519, s.Rand)
 		if err != nil {
 			return bus.UserKey{}, fmt.Errorf("cannot generate a key: %w", err)
 		}
 		defer pair.Wipe()
 		seed, _ := pair.Seed() // can't fail for a new key pair
-		if err := localfile.Create(c.adminSeedFile(), seed, 0o600); err != nil {
+		if err := localfile.Create(s.AdminSeedFile(), seed, 0o600); err != nil {
 			return bus.UserKey{}, err
 		}
 	}
 
-	pair, err := userfile.ReadSeed(c.adminSeedFile())
+	pair, err := userfile.ReadSeed(s.AdminSeedFile())
 	if err != nil {
 		return bus.UserKey{}, err
 	}
 	defer pair.Wipe()
 	public, err := pair.PublicKey()
 	if err != nil {
-		return bus.UserKey{}, fmt.Errorf("%s: %w", c.adminSeedFile(), err)
+		return bus.UserKey{}, fmt.Errorf("%s: %w", s.AdminSeedFile(), err)
 	}
 	return bus.ParseUserKey(public)
 }

@@ -1,4 +1,4 @@
-package local
+package startup
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/room/files"
 )
@@ -27,40 +28,41 @@ const (
 	firstStreamTimeout = 10 * time.Second
 	// fileStoreTimeout allows for a second election of the leader of the stream for files.
 	fileStoreTimeout = 30 * time.Second
+	lookupTimeout    = 2 * time.Second
 )
 
 // isBrandNew reports whether the cluster has no keys yet, and has never had a configuration or a process. A cluster that
 // is created for a restore doesn't count. The caller must hold the cluster's lock.
-func (c *Cluster) isBrandNew(o UpOptions) bool {
-	return !o.NoAdmin && c.Inventory == nil && len(c.state.Processes) == 0 && !localfile.Exists(c.Path("secrets"))
+func (s *starter) isBrandNew() bool {
+	return !s.NoAdmin && s.Inventory == nil && !s.HasProcesses() && !localfile.Exists(s.Path("secrets"))
 }
 
 // prepareFirstStream creates the streams of a brand-new cluster, in which only the servers run so far. It sets
-// c.firstStream, and returns the setting that passes it to a membership service. After a failure it returns nothing: the
+// s.firstStream, and returns the setting that passes it to a membership service. After a failure it returns nothing: the
 // services then create the streams, and the first change waits.
-func (c *Cluster) prepareFirstStream(ctx context.Context) []assignment {
-	created, err := c.createStreams(ctx)
+func (s *starter) prepareFirstStream(ctx context.Context) map[string]string {
+	created, err := s.createStreams(ctx)
 	if err != nil {
-		c.detailf("leaving the creation of the streams to the services: %v", err)
+		s.Detailf("leaving the creation of the streams to the services: %v", err)
 		return nil
 	}
 
-	c.firstStream = created
-	return []assignment{{key: "UNIBUS_FIRST_STREAM", value: created.Format(time.RFC3339Nano)}}
+	s.firstStream = created
+	return map[string]string{"UNIBUS_FIRST_STREAM": created.Format(time.RFC3339Nano)}
 }
 
 // createStreams creates the control-plane streams, and returns the creation time of the users' stream.
-func (c *Cluster) createStreams(ctx context.Context) (created time.Time, err error) {
+func (s *starter) createStreams(ctx context.Context) (created time.Time, err error) {
 	ctx, cancel := context.WithTimeout(ctx, firstStreamTimeout)
 	defer cancel()
 
-	if err := c.checkServicesReadNewestLevel(); err != nil {
+	if err := checkReadNewestLevel(s.Program(local.AuthCallout), s.Program(local.Membership)); err != nil {
 		return time.Time{}, err
 	}
-	if err := c.waitForServers(ctx); err != nil {
+	if err := s.WaitForServers(ctx); err != nil {
 		return time.Time{}, err
 	}
-	nc, err := c.OperatorEndpoints().DialOps(ctx)
+	nc, err := s.OperatorEndpoints().DialOps(ctx)
 	if err != nil {
 		return time.Time{}, err
 	}
@@ -81,35 +83,16 @@ func (c *Cluster) createStreams(ctx context.Context) (created time.Time, err err
 	return users.CachedInfo().Created, nil
 }
 
-// checkServicesReadNewestLevel returns an error if a service's binary couldn't read the streams that this command
+// checkReadNewestLevel returns an error if a service's binary couldn't read the streams that this command
 // creates. That can happen if unibusctl has been updated, but uses the services of an installed older release.
-func (c *Cluster) checkServicesReadNewestLevel() error {
-	for _, s := range []Service{AuthCallout, Membership} {
-		program, err := os.ReadFile(c.programs[s])
+func checkReadNewestLevel(programs ...string) error {
+	for _, path := range programs {
+		program, err := os.ReadFile(path)
 		if err != nil {
 			return err
 		}
 		if deploy.ProgramLevel(program) < stream.NewestLevel {
-			return fmt.Errorf("%s uses an older storage format than unibusctl", c.programs[s])
-		}
-	}
-	return nil
-}
-
-// waitForServers waits until every nats-server is healthy. It fails immediately if one isn't running.
-func (c *Cluster) waitForServers(ctx context.Context) error {
-	for _, n := range c.LocalNodes() {
-		err := poll(ctx, func() error {
-			if !c.isRunning(n.Name, NATSServer) {
-				return nil // stop polling
-			}
-			return probeServer(ctx, n)
-		})
-		if err != nil {
-			return err
-		}
-		if !c.isRunning(n.Name, NATSServer) {
-			return errors.New("the server of " + n.Name + " is not running")
+			return fmt.Errorf("%s uses an older storage format than unibusctl", path)
 		}
 	}
 	return nil
@@ -117,19 +100,19 @@ func (c *Cluster) waitForServers(ctx context.Context) error {
 
 // waitForFileStore waits until a new cluster's membership services have created the stream for files, which their health
 // doesn't depend on. Otherwise an upload or `local status` right after `local up` could fail.
-func (c *Cluster) waitForFileStore(ctx context.Context) error {
+func (s *starter) waitForFileStore(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, fileStoreTimeout)
 	defer cancel()
 
-	nc, err := c.OperatorEndpoints().Dial(ctx, c.seedFile("membership-bus"), "_INBOX_membership")
+	nc, err := s.OperatorEndpoints().Dial(ctx, s.SeedFile("membership-bus"), "_INBOX_membership")
 	if err != nil {
 		return err
 	}
 	defer nc.Close()
 
-	err = poll(ctx, func() error {
+	err = local.Poll(ctx, func() error {
 		// A request is never answered if the stream has no leader yet.
-		lookupCtx, cancel := context.WithTimeout(ctx, probeTimeout)
+		lookupCtx, cancel := context.WithTimeout(ctx, lookupTimeout)
 		defer cancel()
 		store, err := stream.JetStream(nc).Stream(lookupCtx, files.Stream)
 		if err != nil {
@@ -152,5 +135,5 @@ func (c *Cluster) waitForFileStore(ctx context.Context) error {
 	}
 
 	// A server reports itself as unhealthy until it has applied what the new stream's leader sent.
-	return c.waitForServers(ctx)
+	return s.WaitForServers(ctx)
 }

@@ -35,14 +35,14 @@ func (d *Directory) newAccounts(inv *inventory.Inventory) []bus.AppAccount {
 func (d *Directory) LeftoversCheck() leftovers.Check {
 	check := leftovers.Check{Open: d.Live, Reach: d.OperatorEndpoints(), Kept: d.acceptedAccounts}
 	for _, n := range d.LocalNodes() {
-		stored, _ := remote.StoredAppStreams(d.storeDir(n.Name)) // an unreadable store exempts no account
+		stored, _ := remote.StoredAppStreams(d.StoreDir(n.Name)) // an unreadable store exempts no account
 		check.Stored = append(check.Stored, stored...)
 	}
 	return check
 }
 
-// checkNewAccounts returns an error if old credentials would open an account that inv adds, or if the cluster can't say.
-func (d *Directory) checkNewAccounts(ctx context.Context, inv *inventory.Inventory) error {
+// CheckNewAccounts returns an error if old credentials would open an account that inv adds, or if the cluster can't say.
+func (d *Directory) CheckNewAccounts(ctx context.Context, inv *inventory.Inventory) error {
 	return d.LeftoversCheck().Run(ctx, d.newAccounts(inv))
 }
 
@@ -63,34 +63,20 @@ func (d *Directory) withholdNewAccounts() {
 	})
 }
 
-// acceptWithheldAccounts checks the withheld accounts, and puts them back into d.Inventory if all of them pass. The
+// AcceptWithheldAccounts checks the withheld accounts, and puts them back into d.Inventory if all of them pass. The
 // cluster must be running.
-func (d *Directory) acceptWithheldAccounts(ctx context.Context) error {
+func (d *Directory) AcceptWithheldAccounts(ctx context.Context) error {
 	if err := d.LeftoversCheck().Run(ctx, d.withheldAccounts); err != nil {
 		return err
 	}
-	d.acceptedAccounts = append(d.acceptedAccounts, d.withheldAccounts...)
+	d.AcceptAccounts(d.withheldAccounts)
 	return d.LoadInventory()
 }
 
-// addWithheldAccounts restarts the healthy cluster's servers with the accounts that its start has withheld. If those
-// are rejected, the cluster keeps running without them, and c.accountRefusal says why.
-func (c *Cluster) addWithheldAccounts(ctx context.Context, o UpOptions) error {
-	// Another start would try a failed edit of nats.conf again. That failure is reported first.
-	if len(c.withheldAccounts) == 0 || c.natsConfEdit.failure != nil {
-		return nil
-	}
+// HasWithheldAccounts reports whether the inventory file has new accounts that haven't passed the check yet.
+func (d *Directory) HasWithheldAccounts() bool { return len(d.withheldAccounts) > 0 }
 
-	err := c.withLock(ctx, func() error {
-		if c.accountRefusal = c.acceptWithheldAccounts(ctx); c.accountRefusal != nil {
-			c.Infof("The cluster is running, but without the new accounts in %s.", c.InventoryFile())
-			return nil
-		}
-		_, err := c.startAll(ctx, o)
-		return err
-	})
-	if err != nil || c.accountRefusal != nil {
-		return err
-	}
-	return c.waitHealthyAndRollOutConf(ctx)
+// AcceptAccounts exempts the named accounts from the check for the rest of this command.
+func (d *Directory) AcceptAccounts(names []bus.AppAccount) {
+	d.acceptedAccounts = append(d.acceptedAccounts, names...)
 }
