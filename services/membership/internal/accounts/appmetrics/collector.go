@@ -71,27 +71,34 @@ func (c *Collector) Refresh(ctx context.Context) {
 		return
 	}
 
-	var list bus.AppAccountList
+	accounts := c.surveyAccounts(ctx)
 
-	// Listing consumers is the most expensive part of the survey, so skip it if their counts are already known.
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.accounts = accounts
+	c.measuredAt = c.view.Config().Now()
+	c.isAwaitingScrape = true
+}
+
+// surveyAccounts asks the servers for the usage and limits of all application accounts. It returns nil if that fails.
+func (c *Collector) surveyAccounts(ctx context.Context) []bus.AppAccountInfo {
 	mostConsumers := c.mostConsumers()
 	nodes, err := c.view.Nodes(ctx)
-	if err == nil {
-		list, err = sys.AppSurvey{Conn: c.view.Config().Conn, Nodes: nodes, SkipsConsumers: mostConsumers != nil}.Run(ctx)
-	}
 	if err != nil {
-		list.Accounts = nil
+		return nil
+	}
+
+	// Listing consumers is the most expensive part of the survey, so skip it if their counts are already known.
+	survey := sys.AppSurvey{Conn: c.view.Config().Conn, Nodes: nodes, SkipsConsumers: mostConsumers != nil}
+	list, err := survey.Run(ctx)
+	if err != nil {
+		return nil
 	}
 
 	for i, a := range list.Accounts {
 		list.Accounts[i].Usage.Consumers = max(a.Usage.Consumers, mostConsumers[a.Name])
 	}
-
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.accounts = list.Accounts
-	c.measuredAt = c.view.Config().Now()
-	c.isAwaitingScrape = true
+	return list.Accounts
 }
 
 // Describe implements prometheus.Collector.

@@ -21,21 +21,6 @@ func (w *Watcher) Attention(visibility Visibility) ([]bus.AttentionItem, bus.App
 	stats := w.currentStats()
 	visible, _ := stats.visibleAccounts(visibility, bus.AppFiguresQuery{}) // fails only if the query names an account
 
-	// Consumers of one stream that have the same problem will share one item, so group them.
-	type problemKey struct {
-		streamKey
-		condition bus.AppCondition
-	}
-	consumersByProblem := map[problemKey][]*consumerRecord{}
-	for _, c := range stats.consumers {
-		if !c.Condition.NeedsAttention() {
-			break // the list is sorted worst first, so the rest are healthy
-		}
-		key := problemKey{c.key().streamKey, c.Condition}
-		consumersByProblem[key] = append(consumersByProblem[key], c)
-	}
-
-	// Step 1: Remote sites.
 	var items []bus.AttentionItem
 	for _, s := range stats.sites {
 		if visible[s.Account] {
@@ -43,32 +28,52 @@ func (w *Watcher) Attention(visibility Visibility) ([]bus.AttentionItem, bus.App
 		}
 	}
 
-	// Step 2: Streams and consumers. conditionOrder runs from worst to best, so making it the outer loop sorts the
-	// items.
+	items = append(items, stats.streamAndConsumerItems(visible)...)
+	for _, name := range slices.Sorted(maps.Keys(visible)) {
+		items = append(items, accountItems(name, stats.accounts[name], w.cfg.Reservations(name))...)
+	}
+	return items, stats.coverage(visibility, visible)
+}
+
+// streamAndConsumerItems lists the problems of the streams and consumers in the visible accounts, the worst first.
+func (m *mergedStats) streamAndConsumerItems(visible map[bus.AppAccount]bool) (items []bus.AttentionItem) {
+	// Consumers of one stream that have the same problem will share one item, so group them.
+	type problemKey struct {
+		streamKey
+		condition bus.AppCondition
+	}
+	consumersByProblem := map[problemKey][]*consumerRecord{}
+	for _, c := range m.consumers {
+		if !c.Condition.NeedsAttention() {
+			break // the list is sorted worst first, so the rest are healthy
+		}
+		key := problemKey{c.key().streamKey, c.Condition}
+		consumersByProblem[key] = append(consumersByProblem[key], c)
+	}
+
+	// conditionOrder runs from worst to best, so making it the outer loop sorts the items.
 	for _, condition := range conditionOrder {
-		for _, s := range stats.streams {
+		for _, s := range m.streams {
 			if !visible[s.Account] || !condition.NeedsAttention() {
 				continue
 			}
 
 			// Add an item if the stream has this condition. One case is left out: a stream that hears nothing from its
 			// sources ("silent") only because remote sites are disconnected. The sites' own status shows that.
-			if isShownBySite := condition == bus.AppSilent && isSilentOnlyForAwaySites(s); slices.Contains(s.Faults, condition) && !isShownBySite {
+			isShownBySite := condition == bus.AppSilent && isSilentOnlyForAwaySites(s)
+			if slices.Contains(s.Faults, condition) && !isShownBySite {
 				items = append(items, streamItem(s, condition))
 			}
+
 			// Add an item if some of its consumers have this condition. Unavailable consumers are left out, because the
 			// node health checks already report the cause.
-			if consumers := consumersByProblem[problemKey{streamKey{s.Account, s.Name}, condition}]; len(consumers) > 0 && condition != bus.AppUnavailable {
+			consumers := consumersByProblem[problemKey{streamKey{s.Account, s.Name}, condition}]
+			if len(consumers) > 0 && condition != bus.AppUnavailable {
 				items = append(items, consumersItem(consumers))
 			}
 		}
 	}
-
-	// Step 3: Account limits.
-	for _, name := range slices.Sorted(maps.Keys(visible)) {
-		items = append(items, accountItems(name, stats.accounts[name], w.cfg.Reservations(name))...)
-	}
-	return items, stats.coverage(visibility, visible)
+	return items
 }
 
 func fullName(account bus.AppAccount, stream string) string { return string(account) + "/" + stream }

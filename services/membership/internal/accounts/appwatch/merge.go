@@ -270,7 +270,8 @@ func (m *mergedStats) addStreamProblems(current []nodeReport, now time.Time) {
 	for _, s := range m.streamsByKey {
 		m.keepCurrentNotices(s, now)
 		s.Origins = s.listOrigins(m.streamsByKey)
-		if s.Faults = s.listProblems(); len(s.Faults) > 0 { // the worst comes first
+		s.Faults = s.listProblems()
+		if len(s.Faults) > 0 { // the worst comes first
 			s.Condition = s.Faults[0]
 		}
 	}

@@ -146,23 +146,7 @@ func (e exporter) streams(name bus.AppAccount, worstFirst []*bus.AppStreamInfo) 
 func (e exporter) exportConsumers(name bus.AppAccount, consumers []*consumerRecord) {
 	account := string(name)
 
-	// A lower rank is a worse condition. The min gives all healthy conditions (OK, paused, idle) the same rank.
-	rank := func(c *consumerRecord) int { return min(conditionRank(c.Condition), conditionRank(bus.AppOK)) }
-	slices.SortFunc(consumers, func(a, b *consumerRecord) int {
-		// First, the worse condition. Equal conditions have equal ranks, so they need no lookup.
-		if a.Condition != b.Condition && rank(a) != rank(b) {
-			return cmp.Compare(rank(a), rank(b))
-		}
-
-		// Then, a consumer with a backlog before one without. The size of the backlog doesn't matter.
-		if hasBacklog := a.backlog() > 0; hasBacklog != (b.backlog() > 0) {
-			return cmp.Compare(b.backlog(), a.backlog())
-		}
-
-		// Then by name.
-		return compareNames(a, b)
-	})
-
+	slices.SortFunc(consumers, compareByInterest)
 	exported := consumers[:min(len(consumers), maxExportedConsumers)]
 	e.gauge(omittedDesc, float64(len(consumers)-len(exported)), account, "consumers")
 
@@ -181,6 +165,25 @@ func (e exporter) exportConsumers(name bus.AppAccount, consumers []*consumerReco
 			e.gauge(consumerConditionDesc, 1, append(labels, string(bus.AppStalled))...)
 		}
 	}
+}
+
+// compareByInterest orders consumers so that those most worth exporting come first.
+func compareByInterest(a, b *consumerRecord) int {
+	// A lower rank is a worse condition. The min gives all healthy conditions (OK, paused, idle) the same rank.
+	rank := func(c *consumerRecord) int { return min(conditionRank(c.Condition), conditionRank(bus.AppOK)) }
+
+	// First, the worse condition. Equal conditions have equal ranks, so they need no lookup.
+	if a.Condition != b.Condition && rank(a) != rank(b) {
+		return cmp.Compare(rank(a), rank(b))
+	}
+
+	// Then, a consumer with a backlog before one without. The size of the backlog doesn't matter.
+	if hasBacklog := a.backlog() > 0; hasBacklog != (b.backlog() > 0) {
+		return cmp.Compare(b.backlog(), a.backlog())
+	}
+
+	// Then by name.
+	return compareNames(a, b)
 }
 
 // exportVanished exports a condition for each consumer that disappeared while it had a backlog, up to

@@ -86,13 +86,23 @@ func (a *reportAssembler) add(message []byte) (r report, isComplete bool) {
 		return r, false
 	}
 	a.compressed = append(a.compressed, page.Data...)
-	if a.next++; a.next < page.Count {
+	a.next++
+	if a.next < page.Count {
 		return r, false
 	}
 
-	gzipReader, err := gzip.NewReader(bytes.NewReader(a.compressed))
+	compressed := a.compressed
 	*a = reportAssembler{}
-	if err != nil || json.NewDecoder(io.LimitReader(gzipReader, maxReportBytes)).Decode(&r) != nil {
+	return decompressReport(compressed)
+}
+
+// decompressReport decodes a peer's complete report, and returns false if it is invalid.
+func decompressReport(compressed []byte) (r report, ok bool) {
+	gzipReader, err := gzip.NewReader(bytes.NewReader(compressed))
+	if err != nil {
+		return report{}, false
+	}
+	if err := json.NewDecoder(io.LimitReader(gzipReader, maxReportBytes)).Decode(&r); err != nil {
 		return report{}, false
 	}
 

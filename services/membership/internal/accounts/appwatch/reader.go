@@ -157,7 +157,8 @@ func (a *accountPoller) markIfStopped(info *bus.AppStreamInfo) {
 	if a.writeError == nil {
 		return
 	}
-	if info.WriteError = a.writeError(a.account, info.Name); info.WriteError != "" {
+	info.WriteError = a.writeError(a.account, info.Name)
+	if info.WriteError != "" {
 		info.Condition = bus.AppUnavailable
 		info.Leader = ""
 		info.CurrentReplicas = 0

@@ -97,8 +97,8 @@ func (c *siteCheck) update(ctx context.Context, server siteServer, site *site, s
 			func(o jsapi.Origin) bool { return sites.IsInCluster(o.Selection) })
 
 		// Track only the streams that are copied in either direction and have a valid name, up to a limit.
-		if isCopied := isReadByCluster || readsCluster; !isCopied || !isStreamName(info.Config.Name) ||
-			len(c.Streams) == maxSiteStreams {
+		isCopied := isReadByCluster || readsCluster
+		if !isCopied || !isStreamName(info.Config.Name) || len(c.Streams) == maxSiteStreams {
 			continue
 		}
 
@@ -146,8 +146,11 @@ func (c *siteCheck) update(ctx context.Context, server siteServer, site *site, s
 	}
 
 	// If the site's list was truncated, keep the records of the streams that it left out.
+	if response.IsComplete() {
+		return
+	}
 	for _, previous := range last.Streams {
-		if _, isListed := response.Find(previous.Name); !isListed && !response.IsComplete() && len(c.Streams) < maxSiteStreams {
+		if _, isListed := response.Find(previous.Name); !isListed && len(c.Streams) < maxSiteStreams {
 			c.Streams = append(c.Streams, previous)
 		}
 	}

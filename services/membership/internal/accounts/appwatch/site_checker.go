@@ -113,8 +113,8 @@ func (c *siteChecker) disconnectExcept(neededAccounts map[bus.AppAccount]bool) {
 func (c *siteChecker) checkAccount(ctx context.Context, nc *nats.Conn, dueSites []*site, stats *mergedStats) {
 	// A site with two links under the same server name may have been cloned onto a second host, so count how many
 	// servers respond for it.
-	responders := countResponders(ctx, nc,
-		slices.DeleteFunc(slices.Clone(dueSites), func(s *site) bool { return !s.hasDuplicateServerName }))
+	suspects := slices.DeleteFunc(slices.Clone(dueSites), func(s *site) bool { return !s.hasDuplicateServerName })
+	responders := countResponders(ctx, nc, suspects)
 
 	var wg sync.WaitGroup
 	for _, s := range dueSites {
@@ -122,7 +122,8 @@ func (c *siteChecker) checkAccount(ctx context.Context, nc *nats.Conn, dueSites 
 			check := s.check.next()
 
 			// Don't check a cloned site's streams, because either host could respond.
-			if check.IsCloned = responders[s.Name] > 1; !check.IsCloned {
+			check.IsCloned = responders[s.Name] > 1
+			if !check.IsCloned {
 				ctx, cancel := context.WithTimeout(ctx, siteTimeout)
 				defer cancel()
 				check.update(ctx, linkedSite{nc, s.Name}, s, stats, c.cfg.Now())

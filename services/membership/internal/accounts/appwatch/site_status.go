@@ -124,7 +124,8 @@ func newSite(known KnownSite, reports []nodeReport, check *siteCheck) *site {
 		}
 	}
 
-	if s.Links = len(serverNames); s.Links > 0 {
+	s.Links = len(serverNames)
+	if s.Links > 0 {
 		s.State = bus.SiteLinked
 	}
 	return s
@@ -193,7 +194,8 @@ func (s *site) addProblems(known KnownSite, now time.Time) {
 	}
 
 	// s.readers are the cluster's mirrors and sources that copy from the site.
-	if copiesStreams := len(s.readers) > 0 || len(s.check.Streams) > 0; copiesStreams && isOutdated(s.Version) {
+	copiesStreams := len(s.readers) > 0 || len(s.check.Streams) > 0
+	if copiesStreams && isOutdated(s.Version) {
 		s.addProblem(bus.SiteOutdated, "Site %s runs nats-server %s, which can lose messages that are copied to or from its streams. "+
 			"Upgrade it to 2.15 or later.", s.Name, bus.ShellQuote(s.Version))
 	}

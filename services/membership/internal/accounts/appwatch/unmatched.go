@@ -73,7 +73,8 @@ func (r *streamRecord) updateUnmatched(s *serverStream, last *streamRecord, cons
 	// For example, the stream has 15 messages and ends at 100, and passedByAll is 90. At most 10 lie beyond 90, so at
 	// least 5 are left behind. The first message always is.
 	minLeftBehind := max(1, subOrZero(s.State.Messages, s.State.LastSeq-passedByAll))
-	if r.Unmatched = subOrZero(minLeftBehind, givenUp); r.Unmatched == 0 {
+	r.Unmatched = subOrZero(minLeftBehind, givenUp)
+	if r.Unmatched == 0 {
 		return
 	}
 

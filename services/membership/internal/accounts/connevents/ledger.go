@@ -264,7 +264,8 @@ func (l *eventLog) find(now time.Time, match func(event) bool) (events []event, 
 	l.mu.Lock()
 	for _, h := range l.users {
 		for _, e := range h.events {
-			if e = h.withRecovery(e); now.Sub(e.Last) < retention && match(e) {
+			e = h.withRecovery(e)
+			if now.Sub(e.Last) < retention && match(e) {
 				events = append(events, e)
 			}
 		}

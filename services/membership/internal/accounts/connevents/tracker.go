@@ -173,7 +173,8 @@ func (t *Tracker) handleReport(m *nats.Msg) {
 // message m.
 func (t *Tracker) HandleServerEvent(m *nats.Msg, e sys.Event) {
 	key, err := bus.ParseUserKey(string(e.User))
-	if _, _, isUser := t.state().User(key); err != nil || !isUser { // ignore services and backups
+	_, _, isUser := t.state().User(key)
+	if err != nil || !isUser { // ignore services and backups
 		return
 	}
 
@@ -204,8 +205,8 @@ func (t *Tracker) HandleServerEvent(m *nats.Msg, e sys.Event) {
 		closed.LinkStart = e.Start // when the leaf node connection began
 	}
 
-	if rights, isPrivate := privateInboxRights(t.state(), key, account); isPrivate && reason == "client_closed" &&
-		readTraffic(m.Data, now.Sub(e.Start)).lacksReplies(rights) {
+	rights, isPrivate := privateInboxRights(t.state(), key, account)
+	if isPrivate && reason == "client_closed" && readTraffic(m.Data, now.Sub(e.Start)).lacksReplies(rights) {
 		closed.Reason = bus.NoRepliesReason
 		closed.Detail = rights.Inbox
 	}

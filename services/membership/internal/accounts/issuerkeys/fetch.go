@@ -38,19 +38,21 @@ func fetchKeys(ctx context.Context, issuer bus.Issuer) ([]bus.IssuerKey, error) 
 		Issuer string `json:"issuer"`
 		Keys   string `json:"jwks_uri"`
 	}
-	switch {
-	case json.Unmarshal(body, &config) != nil:
+	if err := json.Unmarshal(body, &config); err != nil {
 		return nil, errors.New("its OpenID configuration is no JSON object")
+	}
+	switch {
 	case config.Issuer != issuer.URL:
 		return nil, fmt.Errorf("it calls itself %.200q, and the URL must be exactly that", config.Issuer)
 	case !allowsEndpoint(issuer, config.Keys):
 		return nil, errors.New("its OpenID configuration names no keys at an https address")
 	}
 
-	if body, err = get(ctx, client, config.Keys); err != nil {
+	keySet, err := get(ctx, client, config.Keys)
+	if err != nil {
 		return nil, err
 	}
-	return bus.ParseIssuerKeys(body)
+	return bus.ParseIssuerKeys(keySet)
 }
 
 func allowsEndpoint(issuer bus.Issuer, address string) bool {

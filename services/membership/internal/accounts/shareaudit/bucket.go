@@ -63,10 +63,11 @@ func (b Bucket) Save(ctx context.Context, shares []bus.AppShare, revision uint64
 	}
 
 	data, err := json.Marshal(stored)
-	if err == nil {
-		_, err = stream.JetStream(b.Conn).Publish(ctx, recordSubject, data,
-			jetstream.WithExpectStream(stream.Name(stream.Invites)), jetstream.WithExpectLastSequencePerSubject(revision))
+	if err != nil {
+		return fmt.Errorf("store the audited shares: %w", err)
 	}
+	_, err = stream.JetStream(b.Conn).Publish(ctx, recordSubject, data,
+		jetstream.WithExpectStream(stream.Name(stream.Invites)), jetstream.WithExpectLastSequencePerSubject(revision))
 	if err != nil {
 		return fmt.Errorf("store the audited shares: %w", err)
 	}

@@ -50,7 +50,8 @@ func applyImpliedSettings(c *jetstream.StreamConfig) {
 	if c.SubjectDeleteMarkerTTL > 0 {
 		c.AllowMsgTTL = true
 	}
-	if needsRollups := c.SubjectDeleteMarkerTTL > 0 || c.AllowMsgSchedules; needsRollups && !c.AllowRollup {
+	needsRollups := c.SubjectDeleteMarkerTTL > 0 || c.AllowMsgSchedules
+	if needsRollups && !c.AllowRollup {
 		c.AllowRollup, c.DenyPurge = true, false
 	}
 	if c.Sealed {

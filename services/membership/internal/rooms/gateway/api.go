@@ -41,16 +41,21 @@ func (g *Gateway) handleAPI(ctx context.Context, m *nats.Msg) {
 
 	go func() {
 		defer g.callsInFlight.release(user)
-		call, err := parseCall(api, m.Data)
-		if err == nil {
-			err = g.serveCall(ctx, user, &call, m.Reply)
-		}
-		g.metrics.count(call.op, err)
-		if err != nil {
-			g.auditDenial(user, &call, err)
-			g.respondError(api, m.Reply, err)
-		}
+		g.answerCall(ctx, user, api, m)
 	}()
+}
+
+// answerCall parses and serves a user's call of api, and counts it. If the call fails, it responds with the error.
+func (g *Gateway) answerCall(ctx context.Context, user bus.UserKey, api string, m *nats.Msg) {
+	call, err := parseCall(api, m.Data)
+	if err == nil {
+		err = g.serveCall(ctx, user, &call, m.Reply)
+	}
+	g.metrics.count(call.op, err)
+	if err != nil {
+		g.auditDenial(user, &call, err)
+		g.respondError(api, m.Reply, err)
+	}
 }
 
 // respondError sends err to reply as a JetStream API error. For a direct get it sends nothing, and the client times

@@ -263,11 +263,21 @@ func (g *Gateway) relayResponse(m *nats.Msg) error {
 		return errNoResponders
 	}
 
+	responder := ""
+	if hasResponderKey {
+		responder = origin
+	}
+	return g.forwardResponse(m, request.inbox, responder)
+}
+
+// forwardResponse publishes the response m to the requester's inbox. responder is the nkey to name in its headers, or ""
+// if the response is anonymous.
+func (g *Gateway) forwardResponse(m *nats.Msg, inbox, responder string) error {
 	send := func(header nats.Header, data []byte) error {
-		if hasResponderKey {
-			header = withHeader(header, protocol.ResponderHeader, origin)
+		if responder != "" {
+			header = withHeader(header, protocol.ResponderHeader, responder)
 		}
-		return g.publishLive(&nats.Msg{Subject: request.inbox, Header: header, Data: data})
+		return g.publishLive(&nats.Msg{Subject: inbox, Header: header, Data: data})
 	}
 	header, err := relayedHeaders(m.Header)
 	if err == nil {

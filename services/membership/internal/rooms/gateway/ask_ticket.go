@@ -94,17 +94,25 @@ func (s ticketSealer) open(token string, now time.Time) (t ticket, ok bool) {
 
 	// The start of the nonce serves as the ticket's ID. Decryption authenticates it.
 	id := binary.BigEndian.Uint64(buf)
-	if buf, err = s.aead.Open(buf[nonceSize:nonceSize], buf[:nonceSize], buf[nonceSize:], nil); err != nil { // decrypt in place; buf is now the plaintext
+	nonce, ciphertext := buf[:nonceSize], buf[nonceSize:]
+	plaintext, err := s.aead.Open(ciphertext[:0], nonce, ciphertext, nil) // decrypts in place
+	if err != nil {
 		return t, false
 	}
 
 	// The plaintext is a fixed header (expiry, flags, the requester's key), followed by "<room> <topic> <inbox>".
-	room, rest, _ := strings.Cut(string(buf[ticketHeaderSize:]), " ")
+	room, rest, _ := strings.Cut(string(plaintext[ticketHeaderSize:]), " ")
 	topic, inbox, _ := strings.Cut(rest, " ")
+	flags := plaintext[ticketFlagsOffset]
 	t = ticket{
-		id: id, room: bus.RoomID(room), topic: topic, requester: bus.UserKey(buf[ticketKeyOffset:ticketHeaderSize]), inbox: inbox,
-		wantsErrors: buf[ticketFlagsOffset]&flagWantsErrors != 0, oneEach: buf[ticketFlagsOffset]&flagOneEach != 0,
-		expires: s.start.Add(time.Duration(binary.BigEndian.Uint64(buf))), // stored as the time since s.start
+		id:          id,
+		room:        bus.RoomID(room),
+		topic:       topic,
+		requester:   bus.UserKey(plaintext[ticketKeyOffset:ticketHeaderSize]),
+		inbox:       inbox,
+		wantsErrors: flags&flagWantsErrors != 0,
+		oneEach:     flags&flagOneEach != 0,
+		expires:     s.start.Add(time.Duration(binary.BigEndian.Uint64(plaintext))), // stored as the time since s.start
 	}
 	return t, now.Before(t.expires)
 }

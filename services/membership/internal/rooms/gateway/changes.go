@@ -253,16 +253,26 @@ func (g *Gateway) sweepConsumers(ctx context.Context) {
 			continue
 		}
 
-		// Queue a check (a "fence") of each room's consumers, and wait for it. Skip rooms whose messages are being
-		// deleted, and encrypted rooms, which have no consumers. After too many failures, skip the rest.
-		failures := 0
-		for _, room := range g.cfg.View.State().DurableRooms() {
-			if room.MustPurge() || room.Encrypted || failures == maxSweepFailures || ctx.Err() != nil {
-				continue
-			}
-			if g.waitForFences(g.cfg.Now().Add(fenceStepTimeout), g.fences.add(room.ID, fenceRequest{})) != nil {
-				failures++
-			}
+		g.fenceAllRooms(ctx)
+	}
+}
+
+// fenceAllRooms queues a check (a "fence") of each room's consumers, and waits for it. After too many failures, it skips
+// the remaining rooms.
+func (g *Gateway) fenceAllRooms(ctx context.Context) {
+	failures := 0
+	for _, room := range g.cfg.View.State().DurableRooms() {
+		if failures == maxSweepFailures || ctx.Err() != nil {
+			return
+		}
+		if room.MustPurge() || room.Encrypted {
+			continue // its messages are being deleted, or it has no consumers
+		}
+
+		deadline := g.cfg.Now().Add(fenceStepTimeout)
+		queued := g.fences.add(room.ID, fenceRequest{})
+		if err := g.waitForFences(deadline, queued); err != nil {
+			failures++
 		}
 	}
 }

@@ -92,20 +92,32 @@ const (
 // checkConsumerConfig validates a user's consumer configuration and returns the one to send to the server. Values that
 // client libraries set above our limits by default are clamped instead of rejected. It is a pure function.
 func checkConsumerConfig(c consumerConfig, room bus.RoomID, name consumerName) (consumerConfig, error) {
-	if err := cmp.Or(checkDelivery(&c, name), checkFilters(&c, room), checkTimeSettings(&c)); err != nil {
+	if err := checkDelivery(&c, name); err != nil {
+		return consumerConfig{}, err
+	}
+	if err := checkFilters(&c, room); err != nil {
+		return consumerConfig{}, err
+	}
+	if err := checkTimeSettings(&c); err != nil {
 		return consumerConfig{}, err
 	}
 	if name.isShared() { // a work queue, which several users share
-		if err := queues.CheckConfig(room, name.name, append(slices.Clip(c.FilterSubjects), c.FilterSubject), c.MaxDeliver); err != nil {
+		filters := append(slices.Clip(c.FilterSubjects), c.FilterSubject)
+		if err := queues.CheckConfig(room, name.name, filters, c.MaxDeliver); err != nil {
 			return consumerConfig{}, badRequest("%v", err)
 		}
 	}
 
-	if c.SampleFrequency != "" || c.Direct || c.Sourcing || len(c.PriorityGroups) > 0 || c.PriorityTimeout != 0 ||
-		cmp.Or(c.PriorityPolicy, "none") != "none" {
+	usesPriorities := len(c.PriorityGroups) > 0 || c.PriorityTimeout != 0 || cmp.Or(c.PriorityPolicy, "none") != "none"
+	if c.SampleFrequency != "" || c.Direct || c.Sourcing || usesPriorities {
 		return consumerConfig{}, badRequest("sample_freq, direct, sourcing and priority groups are not supported in unibus")
 	}
 
+	return c.normalized(name), nil
+}
+
+// normalized returns c with the name, limits and storage that unibus requires of this kind of consumer.
+func (c consumerConfig) normalized(name consumerName) consumerConfig {
 	c.Name = name.String()
 	c.PriorityPolicy = ""
 	c.MaxWaiting = min(c.MaxWaiting, maxWaiting)
@@ -115,6 +127,7 @@ func checkConsumerConfig(c consumerConfig, room bus.RoomID, name consumerName) (
 	case c.MaxAckPending < 0 || c.MaxAckPending > maxAckPending:
 		c.MaxAckPending = maxAckPending
 	}
+
 	// Every consumer has three replicas. A consumer whose only replica is on a paused node would survive its deletion,
 	// and deliver when the node wakes up. For a durable consumer, Replicas 0 means as many as the stream.
 	switch {
@@ -139,7 +152,7 @@ func checkConsumerConfig(c consumerConfig, room bus.RoomID, name consumerName) (
 	maps.DeleteFunc(c.Metadata, func(key, _ string) bool {
 		return strings.HasPrefix(key, unibusMetadataPrefix) || strings.HasPrefix(key, "_nats.")
 	})
-	return c, nil
+	return c
 }
 
 // checkDelivery validates where a consumer delivers messages and how they are acknowledged, and fills in the default

@@ -122,7 +122,8 @@ func (g *Gateway) findOrAllowNew(
 	// consumer is moved to a new one. If that move is still due, do it now, because a new consumer would lose the
 	// position. (The state's clock runs expiryMargin ahead, as it does for a fence.)
 	for _, other := range names {
-		if action, successor := decideConsumerFate(g.stateAheadByExpiryMargin(), call.room, other); action == moveConsumer && successor == name {
+		action, successor := decideConsumerFate(g.stateAheadByExpiryMargin(), call.room, other)
+		if action == moveConsumer && successor == name {
 			if err := g.moveConsumer(ctx, call.room, other, successor); err != nil {
 				return nil, err
 			}

@@ -164,7 +164,8 @@ func forEach(n int, do func(i int) error) error {
 	for worker := range errs {
 		workers.Go(func() {
 			for i := int(next.Add(1)) - 1; i < n; i = int(next.Add(1)) - 1 {
-				if errs[worker] = do(i); errs[worker] != nil {
+				if err := do(i); err != nil {
+					errs[worker] = err
 					next.Store(int64(n)) // makes the other workers stop
 					return
 				}

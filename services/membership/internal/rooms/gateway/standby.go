@@ -69,12 +69,7 @@ func (g *Gateway) serveNodes(ctx context.Context) {
 		now := g.cfg.Now()
 		_, hasLease := g.cfg.View.Lease() // whether this process's access data is confirmed to be current
 
-		// The lease holders reveal which nodes exist. Treat a newly discovered node as if it had just sent a heartbeat.
-		for _, holder := range g.cfg.View.Holders() {
-			if _, known := lastHeard[holder.Node]; !known && holder.OnNode() && holder.Node != g.cfg.Node {
-				lastHeard[holder.Node] = now
-			}
-		}
+		g.discoverNodes(lastHeard, now)
 
 		for node, serve := range nodesToServe(g.cfg.Node, hasLease, lastHeard, now) {
 			switch subs, isServed := serving[node]; {
@@ -107,14 +102,29 @@ func (g *Gateway) serveNodes(ctx context.Context) {
 			heartbeatTick = tick.NextTick(time.Now(), heartbeatInterval)
 		case m := <-heartbeats:
 			isHeartbeatDue = false // don't answer a heartbeat with another
-			switch node := strings.TrimPrefix(m.Subject, heartbeatPrefix); {
-			case node == g.cfg.Node: // this gateway's own heartbeat
-			case string(m.Data) == awayHeartbeat: // that gateway asks the others to take over
-				lastHeard[node] = time.Time{} // counts as silent at once
-			default:
-				lastHeard[node] = g.cfg.Now()
-			}
+			g.noteHeartbeat(lastHeard, m)
 		}
+	}
+}
+
+// discoverNodes adds the other nodes that lastHeard lacks, as if they had just sent a heartbeat. The lease holders
+// reveal which nodes exist.
+func (g *Gateway) discoverNodes(lastHeard map[string]time.Time, now time.Time) {
+	for _, holder := range g.cfg.View.Holders() {
+		if _, known := lastHeard[holder.Node]; !known && holder.OnNode() && holder.Node != g.cfg.Node {
+			lastHeard[holder.Node] = now
+		}
+	}
+}
+
+// noteHeartbeat records in lastHeard when the gateway that sent m was last able to serve.
+func (g *Gateway) noteHeartbeat(lastHeard map[string]time.Time, m *nats.Msg) {
+	switch node := strings.TrimPrefix(m.Subject, heartbeatPrefix); {
+	case node == g.cfg.Node: // this gateway's own heartbeat
+	case string(m.Data) == awayHeartbeat: // that gateway asks the others to take over
+		lastHeard[node] = time.Time{} // counts as silent at once
+	default:
+		lastHeard[node] = g.cfg.Now()
 	}
 }
 

@@ -71,7 +71,8 @@ func (t *Tracker) pagesAfter(c cursor) (pages []ledgerPage) {
 
 	seen := map[string]int64{}
 	for nkey, at := range changes.Seen {
-		if seen[nkey] = at; len(seen) == sightingsPerPage {
+		seen[nkey] = at
+		if len(seen) == sightingsPerPage {
 			pages = append(pages, ledgerPage{Seen: seen, Node: t.cfg.Node, Index: len(pages)})
 			seen = map[string]int64{}
 		}

@@ -224,14 +224,19 @@ func (c *roomCleaner) runPass(ctx context.Context, room bus.Room) (isDone bool, 
 	defer func() { c.markExamined(queues, resumeAt) }()
 
 	// Each round reads one batch, removes its finished jobs, and drops what it has read from the candidates.
-	for deadline := c.cfg.Now().Add(maxPassTime); len(candidates) > 0; candidates = candidates.within(resumeAt, state.LastSeq) {
-		if bytesToFree <= 0 || c.cfg.Now().After(deadline) {
-			return bytesToFree <= 0, nil
+	deadline := c.cfg.Now().Add(maxPassTime)
+	for len(candidates) > 0 {
+		if bytesToFree <= 0 {
+			return true, nil
+		}
+		if c.cfg.Now().After(deadline) {
+			return false, nil
 		}
 
 		// Read from the first candidate, asking for enough messages to reach the last. For the ranges 5-7 and 20-24,
 		// that is 20 messages from 5 on. The response may be shorter.
-		messages, err := c.api.readBatch(ctx, c.id, protocol.StoreSubscribe(c.id), candidates[0].first, candidates[len(candidates)-1].last-candidates[0].first+1)
+		first, last := candidates[0].first, candidates[len(candidates)-1].last
+		messages, err := c.api.readBatch(ctx, c.id, protocol.StoreSubscribe(c.id), first, last-first+1)
 		if err != nil {
 			return false, err
 		}
@@ -256,6 +261,7 @@ func (c *roomCleaner) runPass(ctx context.Context, room bus.Room) (isDone bool, 
 			return false, err
 		}
 		resumeAt = min(lastRead+1, state.LastSeq) // never past the newest message, which wasn't examined and can be removed later
+		candidates = candidates.within(resumeAt, state.LastSeq)
 	}
 
 	c.broadcast(c.api, bulletin{Room: c.id, IsClean: true})

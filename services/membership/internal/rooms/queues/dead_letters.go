@@ -144,13 +144,7 @@ func (s *Service) terminate(ctx context.Context, api serverAPI, t termination) e
 	// erase the server's last trace of that job, and it would never get one. So forward the +TERM only if the dead letter
 	// exists, or the job has left the stream.
 	if t.seq <= finishedThrough(info) || t.seq > info.Delivered.Stream {
-		// The server rejects a lookup of message 0, and retrying that would delay the terminations of other rooms.
-		wasDelivered := t.seq > 0 && t.seq <= info.Delivered.Stream
-
-		isSettled, err := hasDeadLetter(ctx, api, t.queueID, t.seq)
-		if err == nil && !isSettled && wasDelivered {
-			isSettled, err = isJobRemoved(ctx, api, t.queueID, t.seq)
-		}
+		isSettled, err := isJobSettled(ctx, api, t.queueID, info, t.seq)
 		if isSettled {
 			t.forward()
 		}
@@ -170,6 +164,21 @@ func (s *Service) terminate(ctx context.Context, api serverAPI, t termination) e
 	return nil
 }
 
+// isJobSettled reports whether the job at seq has a dead letter, or was delivered and has left the stream since.
+func isJobSettled(ctx context.Context, api serverAPI, id queueID, info *jetstream.ConsumerInfo, seq uint64) (bool, error) {
+	isStored, err := hasDeadLetter(ctx, api, id, seq)
+	if err != nil || isStored {
+		return isStored, err
+	}
+
+	// The server rejects a lookup of message 0, and retrying that would delay the terminations of other rooms.
+	wasDelivered := seq > 0 && seq <= info.Delivered.Stream
+	if !wasDelivered {
+		return false, nil
+	}
+	return isJobRemoved(ctx, api, id, seq)
+}
+
 // finishExhausted stores the dead letters of q's jobs that have reached the delivery limit, and then acknowledges those
 // jobs. It stops at the first error, and leaves the rest to the next periodic sweep.
 func (s *Service) finishExhausted(ctx context.Context, api serverAPI, q *queue) {
@@ -177,26 +186,33 @@ func (s *Service) finishExhausted(ctx context.Context, api serverAPI, q *queue) 
 		return
 	}
 
-	info, err := api.consumerInfo(ctx, q.queueID)
-	for _, seq := range slices.Sorted(maps.Keys(q.outOfAttempts)) {
-		if err != nil {
-			break
-		}
-		var isRemoved bool
-		if isRemoved, err = s.storeExhausted(ctx, api, q.queueID, info, seq); err == nil {
-			err = api.ackJob(ctx, q.queueID, seq)
-		}
-		if err == nil {
-			delete(q.outOfAttempts, seq)
-		}
-		if isRemoved { // the job is no longer in the stream, so it may count as lost
-			q.maybeRemoved[seq] = true
-		}
-	}
-
+	err := s.storeAndAckExhausted(ctx, api, q)
 	if err != nil && ctx.Err() == nil {
 		s.cfg.Log.Warn("dead letters are not stored yet", "room", q.room, "queue", q.name, "jobs", len(q.outOfAttempts), "err", err)
 	}
+}
+
+// storeAndAckExhausted works through q.outOfAttempts, oldest first, and removes each job that it has dealt with.
+func (s *Service) storeAndAckExhausted(ctx context.Context, api serverAPI, q *queue) error {
+	info, err := api.consumerInfo(ctx, q.queueID)
+	if err != nil {
+		return err
+	}
+
+	for _, seq := range slices.Sorted(maps.Keys(q.outOfAttempts)) {
+		isRemoved, err := s.storeExhausted(ctx, api, q.queueID, info, seq)
+		if isRemoved { // the job is no longer in the stream, so it may count as lost
+			q.maybeRemoved[seq] = true
+		}
+		if err != nil {
+			return err
+		}
+		if err := api.ackJob(ctx, q.queueID, seq); err != nil {
+			return err
+		}
+		delete(q.outOfAttempts, seq)
+	}
+	return nil
 }
 
 // storeOverdue is a safety net for dead letters, the records of jobs that ran out of delivery attempts. Every node gets
@@ -223,22 +239,36 @@ func (s *Service) storeOverdue(ctx context.Context, api serverAPI) (again bool) 
 		}
 
 		if len(due) > 0 && hasLease && hasTime() {
-			info, err := api.consumerInfo(ctx, q.queueID)
-			for ; err == nil && len(due) > 0 && hasTime(); due = due[1:] {
-				// A job that ran out of attempts counts as redelivered until it is acknowledged. If the count is 0, all
-				// such jobs have been dealt with, by the primary or by a worker.
-				if info.NumRedelivered > 0 {
-					_, err = s.storeExhausted(ctx, api, q.queueID, info, due[0])
-				}
-				if err == nil {
-					delete(q.awaitingFallback, due[0]) // this job needs no further attempt
-				}
-			}
+			s.storeMissingLetters(ctx, api, q, due, hasTime)
 		}
 
 		again = again || len(q.awaitingFallback) > 0
 	}
 	return again
+}
+
+// storeMissingLetters makes sure that each of the due jobs has its dead letter, while hasTime allows. It stops at the
+// first error, and leaves the remaining jobs in q.awaitingFallback for the next attempt.
+func (s *Service) storeMissingLetters(ctx context.Context, api serverAPI, q *queue, due []uint64, hasTime func() bool) {
+	info, err := api.consumerInfo(ctx, q.queueID)
+	if err != nil {
+		return
+	}
+
+	for _, seq := range due {
+		if !hasTime() {
+			return
+		}
+
+		// A job that ran out of attempts counts as redelivered until it is acknowledged. If the count is 0, all such
+		// jobs have been dealt with, by the primary or by a worker.
+		if info.NumRedelivered > 0 {
+			if _, err := s.storeExhausted(ctx, api, q.queueID, info, seq); err != nil {
+				return
+			}
+		}
+		delete(q.awaitingFallback, seq)
+	}
 }
 
 // overdueJobs returns, in ascending order, the jobs in q.unchecked whose max-deliveries advisory is at least
@@ -313,7 +343,8 @@ func (s *Service) storeDeadLetter(ctx context.Context, api serverAPI, id queueID
 	// Try smaller versions of the dead letter while the room rejects it as invalid.
 	var result protocol.Recorded
 	for _, letter := range deadLetterVersions(id.name, job, f) {
-		if result = s.cfg.Publish(ctx, id.room, letter); result.Code != bus.Invalid {
+		result = s.cfg.Publish(ctx, id.room, letter)
+		if result.Code != bus.Invalid {
 			break
 		}
 	}

@@ -82,53 +82,22 @@ func countLost(before, after queueSample, retained retainedJobs) uint64 {
 
 // refresh takes a new sample of a queue's state, and stores it in q.sample. By comparing it with the previous sample,
 // it counts the jobs that the room's retention limits removed before they were finished, and adds them to q.lost.
-//
-// The sample takes several JetStream requests. They are ordered so that, in a busy queue, the count errs on the low
-// side.
 func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
-	// Step 1: Take the sample.
-	state, err := api.streamState(ctx, q.room)
-	if err != nil {
-		return err
-	}
-	info, err := s.fetchInfoAndConfirmReports(ctx, api, q.queueID)
+	sample, info, err := s.takeSample(ctx, api, q)
 	if err != nil {
 		return err
 	}
 
-	filters := filtersOf(info.Config)
-	sample := queueSample{
-		created: info.Created, firstSeq: state.FirstSeq, lastSeq: max(state.LastSeq, info.Delivered.Stream), messages: state.Msgs,
-		deliveries: info.Delivered.Consumer, deliveredSeq: info.Delivered.Stream, finishedSeq: finishedThrough(info), waiting: info.NumPending,
-		inProgress: info.NumAckPending, redelivered: info.NumRedelivered, hasWorkers: info.NumWaiting > 0,
-	}
-
-	// Find the oldest waiting job. Read the end of the stream again first, so that sample.lastSeq covers all the jobs
-	// that info counts as waiting.
-	if sample.waiting > 0 {
-		if state, err = api.streamState(ctx, q.room); err != nil {
-			return err
-		}
-		sample.lastSeq = state.LastSeq
-		oldest, err := api.nextJob(ctx, q.room, filters, info.Delivered.Stream+1)
-		if err != nil {
-			return err
-		}
-		if oldest != nil {
-			sample.oldestWaitingSeq = oldest.Seq
-		}
-	}
-
-	if sample.status, err = s.statusOf(ctx, api, q.queueID, info); err != nil {
-		return err
-	}
-	sample.isUnserved = isUnserved(sample.status, sample.deliveries != q.sample.deliveries)
-
-	// Step 2: Count the jobs that were removed before any worker got them. Only the last case does that. The others
-	// rule it out.
 	room, _, _ := s.cfg.View.State().Room(q.room)
 	finished := s.progress.finishedJobs(q.queueID, info)
-	previous := q.sample // set to zero below if step 3 must not compare with it either
+	previous := q.sample // set to zero below if the two samples can't be compared
+
+	// If the delivery count has fallen, or a waiting job was finished without any delivery, the queue was rewound or
+	// purged.
+	wasRewound := sample.deliveries < previous.deliveries
+	wasPurged := finished.has(previous.oldestWaitingSeq) && sample.deliveries == previous.deliveries
+
+	// Count the jobs that were removed before any worker got them. Only the last case does that. The others rule it out.
 	switch {
 	case previous.created.IsZero(): // this is the first sample
 	case !previous.created.Equal(sample.created): // the queue was recreated under the same name, so forget everything about the old one
@@ -138,16 +107,10 @@ func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
 		clear(q.outOfAttempts)
 		previous = queueSample{}
 	case room.Retention.Jobs: // a room of this kind removes only finished jobs, so none is lost
-	// If the delivery count has fallen, or a waiting job was finished without any delivery, the queue was rewound or
-	// purged.
-	case sample.deliveries < previous.deliveries, finished.has(previous.oldestWaitingSeq) && sample.deliveries == previous.deliveries:
+	case wasRewound, wasPurged:
 		previous = queueSample{}
 	case hasRetentionPassed(previous, sample): // retention may have removed undelivered jobs
-		// Count the stored jobs: those that have arrived since the previous sample, and all of them.
-		var retained retainedJobs
-		if retained.new, err = api.countJobs(ctx, q.room, filters, previous.lastSeq+1); err == nil {
-			retained.all, err = api.countJobs(ctx, q.room, filters, sample.firstSeq)
-		}
+		retained, err := countRetained(ctx, api, q.room, filtersOf(info.Config), previous, sample)
 		if err != nil {
 			return err
 		}
@@ -157,7 +120,7 @@ func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
 		q.lost += subtract(countLost(previous, sample, retained), uint64(len(deleted)))
 	}
 
-	// Step 3: Count the jobs that were removed while a worker had them.
+	// Count the jobs that were removed while a worker had them.
 	if !room.Retention.Jobs {
 		// q.maybeRemoved has the jobs that the server has announced as removed. Add all jobs that workers have reported
 		// on. countLostInProgress checks which of them are really gone.
@@ -170,6 +133,71 @@ func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
 	clear(q.maybeRemoved)
 	q.sample = sample
 	return nil
+}
+
+// takeSample reads the state of a queue and its stream. It also returns the consumer info on which the sample is based.
+// The JetStream requests are ordered so that, in a busy queue, the count of lost jobs errs on the low side.
+func (s *Service) takeSample(ctx context.Context, api serverAPI, q *queue) (queueSample, *jetstream.ConsumerInfo, error) {
+	state, err := api.streamState(ctx, q.room)
+	if err != nil {
+		return queueSample{}, nil, err
+	}
+	info, err := s.fetchInfoAndConfirmReports(ctx, api, q.queueID)
+	if err != nil {
+		return queueSample{}, nil, err
+	}
+
+	sample := queueSample{
+		created:      info.Created,
+		firstSeq:     state.FirstSeq,
+		lastSeq:      max(state.LastSeq, info.Delivered.Stream),
+		messages:     state.Msgs,
+		deliveries:   info.Delivered.Consumer,
+		deliveredSeq: info.Delivered.Stream,
+		finishedSeq:  finishedThrough(info),
+		waiting:      info.NumPending,
+		inProgress:   info.NumAckPending,
+		redelivered:  info.NumRedelivered,
+		hasWorkers:   info.NumWaiting > 0,
+	}
+
+	// Find the oldest waiting job. Read the end of the stream again first, so that sample.lastSeq covers all the jobs
+	// that info counts as waiting.
+	if sample.waiting > 0 {
+		state, err := api.streamState(ctx, q.room)
+		if err != nil {
+			return queueSample{}, nil, err
+		}
+		sample.lastSeq = state.LastSeq
+		oldest, err := api.nextJob(ctx, q.room, filtersOf(info.Config), info.Delivered.Stream+1)
+		if err != nil {
+			return queueSample{}, nil, err
+		}
+		if oldest != nil {
+			sample.oldestWaitingSeq = oldest.Seq
+		}
+	}
+
+	sample.status, err = s.statusOf(ctx, api, q.queueID, info)
+	if err != nil {
+		return queueSample{}, nil, err
+	}
+	hasNewDeliveries := sample.deliveries != q.sample.deliveries
+	sample.isUnserved = isUnserved(sample.status, hasNewDeliveries)
+	return sample, info, nil
+}
+
+// countRetained counts a queue's stored jobs: those that have arrived since the previous sample, and all of them.
+func countRetained(ctx context.Context, api serverAPI, room bus.RoomID, filters []string, previous, sample queueSample) (retainedJobs, error) {
+	arrived, err := api.countJobs(ctx, room, filters, previous.lastSeq+1)
+	if err != nil {
+		return retainedJobs{}, err
+	}
+	all, err := api.countJobs(ctx, room, filters, sample.firstSeq)
+	if err != nil {
+		return retainedJobs{}, err
+	}
+	return retainedJobs{all: all, new: arrived}, nil
 }
 
 // fetchInfoAndConfirmReports returns a queue's consumer info. It also uses the info to verify the workers' reports of
@@ -204,7 +232,8 @@ func (q *queue) countLostInProgress(before, after queueSample, finished seqSet, 
 	// First estimate: go through the individual jobs that the server's advisories or the workers' reports have
 	// mentioned. Such a job is lost if it was delivered and is no longer stored.
 	for seq := range q.maybeRemoved {
-		if seq < after.firstSeq && seq <= after.deliveredSeq && !deleted.Has(seq) && !accountedFor.has(seq) {
+		isDeliveredAndGone := seq <= after.deliveredSeq && seq < after.firstSeq
+		if isDeliveredAndGone && !deleted.Has(seq) && !accountedFor.has(seq) {
 			q.countedAsLost.add(seq, seq)
 			lost++
 		}
@@ -234,18 +263,7 @@ func (s *Service) recordLoss(ctx context.Context, api serverAPI, q *queue) {
 		return
 	}
 
-	info, err := api.consumerInfo(ctx, q.queueID)
-	if err == nil {
-		config := info.Config
-		if config.Metadata == nil {
-			config.Metadata = map[string]string{}
-		}
-		earlier, _ := strconv.ParseUint(config.Metadata[protocol.QueueLostJobsKey], 10, 63) // absent at first
-		config.Metadata[protocol.QueueLostJobsKey] = strconv.FormatUint(earlier+q.lost, 10)
-		config.Metadata[protocol.QueueLostAtKey] = s.cfg.Now().UTC().Format(time.RFC3339)
-		err = api.update(ctx, q.queueID, config)
-	}
-	if err != nil {
+	if err := s.addLossToMetadata(ctx, api, q); err != nil {
 		s.cfg.Log.Warn("lost jobs are not recorded in their queue yet", "room", q.room, "queue", q.name, "jobs", q.lost, "err", err)
 		return
 	}
@@ -254,4 +272,21 @@ func (s *Service) recordLoss(ctx context.Context, api serverAPI, q *queue) {
 		"next", bus.Command("unibusctl room show %s", q.room))
 	s.metrics.lost.Add(float64(q.lost))
 	q.lost = 0
+}
+
+// addLossToMetadata adds q.lost to the count in the queue's metadata, and notes the time.
+func (s *Service) addLossToMetadata(ctx context.Context, api serverAPI, q *queue) error {
+	info, err := api.consumerInfo(ctx, q.queueID)
+	if err != nil {
+		return err
+	}
+
+	config := info.Config
+	if config.Metadata == nil {
+		config.Metadata = map[string]string{}
+	}
+	earlier, _ := strconv.ParseUint(config.Metadata[protocol.QueueLostJobsKey], 10, 63) // absent at first
+	config.Metadata[protocol.QueueLostJobsKey] = strconv.FormatUint(earlier+q.lost, 10)
+	config.Metadata[protocol.QueueLostAtKey] = s.cfg.Now().UTC().Format(time.RFC3339)
+	return api.update(ctx, q.queueID, config)
 }

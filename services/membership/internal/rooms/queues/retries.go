@@ -186,22 +186,7 @@ func (r *deadLetterRequest) run(ctx context.Context) (bus.DeadLetterResult, erro
 			return r.result, err
 		}
 
-		isOutOfTime := false
-		_, err := r.eachOpenLetter(ctx, api, r.id, r.result.After, func(letter deadLetter) (more bool, err error) {
-			// Through is where the room ended when the scan began. Stop there, or a retried job that fails again would
-			// keep the request going.
-			if letter.Sequence > r.result.Through {
-				return false, nil
-			}
-			if r.selection.All || slices.Contains(r.selection.Jobs, letter.jobSeq) {
-				if err := r.closeLetter(ctx, letter); err != nil {
-					return false, err
-				}
-			}
-			r.result.After = letter.Sequence // this dead letter has been scanned
-			isOutOfTime = r.cfg.Now().After(deadline)
-			return !isOutOfTime, nil
-		})
+		isOutOfTime, err := r.closeSelectedLetters(ctx, api, deadline)
 		if err != nil || isOutOfTime {
 			return r.result, err
 		}
@@ -216,6 +201,27 @@ func (r *deadLetterRequest) run(ctx context.Context) (bus.DeadLetterResult, erro
 		r.result.After = 0 // done
 		return r.result, nil
 	})
+}
+
+// closeSelectedLetters retries or discards the selected dead letters after r.result.After, and advances that position.
+// It stops early once the deadline has passed.
+func (r *deadLetterRequest) closeSelectedLetters(ctx context.Context, api serverAPI, deadline time.Time) (isOutOfTime bool, err error) {
+	_, err = r.eachOpenLetter(ctx, api, r.id, r.result.After, func(letter deadLetter) (more bool, err error) {
+		// Through is where the room ended when the scan began. Stop there, or a retried job that fails again would
+		// keep the request going.
+		if letter.Sequence > r.result.Through {
+			return false, nil
+		}
+		if r.selection.All || slices.Contains(r.selection.Jobs, letter.jobSeq) {
+			if err := r.closeLetter(ctx, letter); err != nil {
+				return false, err
+			}
+		}
+		r.result.After = letter.Sequence // this dead letter has been scanned
+		isOutOfTime = r.cfg.Now().After(deadline)
+		return !isOutOfTime, nil
+	})
+	return isOutOfTime, err
 }
 
 // prepare sets Through, the last sequence number that the request covers, unless an earlier request has done so. For a

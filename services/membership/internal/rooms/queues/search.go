@@ -62,23 +62,27 @@ func (s *Service) searchMissed(ctx context.Context, api serverAPI, q *queue) {
 		return
 	}
 
-	// Check again with fresh info, and pause the queue for the search.
+	// Check again with fresh info.
 	info, err := api.consumerInfo(ctx, q.queueID)
 	if err != nil || info.NumAckPending > 0 || info.NumRedelivered == 0 {
 		return
 	}
-	if !info.Paused {
-		if err = api.pause(ctx, q.queueID, s.cfg.Now().Add(searchPause)); err == nil {
-			defer endSearchPause(ctx, api, q.queueID)
-		}
-	}
 
-	if err == nil {
-		err = s.probeJobs(ctx, api, q)
-	}
+	err = s.probeWhilePaused(ctx, api, q, info)
 	if err != nil && ctx.Err() == nil {
 		s.cfg.Log.Warn("the search for failed jobs is interrupted", "room", q.room, "queue", q.name, "err", err)
 	}
+}
+
+// probeWhilePaused pauses the queue while it tests the jobs. If info shows a pause already, it leaves that in place.
+func (s *Service) probeWhilePaused(ctx context.Context, api serverAPI, q *queue, info *jetstream.ConsumerInfo) error {
+	if !info.Paused {
+		if err := api.pause(ctx, q.queueID, s.cfg.Now().Add(searchPause)); err != nil {
+			return err
+		}
+		defer endSearchPause(ctx, api, q.queueID)
+	}
+	return s.probeJobs(ctx, api, q)
 }
 
 // endSearchPause resumes a queue, unless an owner has paused it meanwhile. After an error the pause expires by itself.
@@ -157,21 +161,7 @@ func (s *Service) probeJob(
 	// The acknowledgement may take effect although its response is lost, so only the count decides.
 	ackErr := api.ackJob(ctx, q.queueID, seq)
 
-	// Read the count again, with enough attempts to outlast a leader election. stream.Pause sleeps, and fails if ctx is
-	// canceled.
-	for range maxInfoAttempts {
-		after, err = api.consumerInfo(ctx, q.queueID)
-
-		// A new leader's first count may be a false 0, so wait a moment and ask again.
-		if err == nil && after.Cluster.Leader != before.Cluster.Leader && stream.Pause(ctx, retryInterval) == nil {
-			after, err = api.consumerInfo(ctx, q.queueID)
-		}
-
-		// Stop on success, or if the queue is gone. Otherwise sleep before the next attempt.
-		if err == nil || isGone(err) || stream.Pause(ctx, requestTimeout) != nil {
-			break
-		}
-	}
+	after, err = rereadInfo(ctx, api, q.queueID, before.Cluster.Leader)
 	if err != nil {
 		return nil, err
 	}
@@ -186,6 +176,30 @@ func (s *Service) probeJob(
 	q.outOfAttempts[seq] = s.cfg.Now()
 	s.finishExhausted(ctx, api, q)
 	return after, nil
+}
+
+// rereadInfo returns a queue's consumer info, with enough attempts to outlast a leader election. formerLeader is the
+// leader that gave the previous info.
+func rereadInfo(ctx context.Context, api serverAPI, id queueID, formerLeader string) (info *jetstream.ConsumerInfo, err error) {
+	for range maxInfoAttempts {
+		info, err = api.consumerInfo(ctx, id)
+
+		// A new leader's first count may be a false 0, so wait a moment and ask again.
+		if err == nil && info.Cluster.Leader != formerLeader {
+			if canceled := stream.Pause(ctx, retryInterval); canceled != nil {
+				break
+			}
+			info, err = api.consumerInfo(ctx, id)
+		}
+		if err == nil || isGone(err) {
+			return info, err
+		}
+
+		if canceled := stream.Pause(ctx, requestTimeout); canceled != nil {
+			break
+		}
+	}
+	return info, err
 }
 
 // listJobs returns the sorted sequences of a queue's stored jobs from firstSeq to lastSeq, inclusive. info is the

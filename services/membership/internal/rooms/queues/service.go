@@ -132,6 +132,7 @@ const (
 func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
 	api := newServerAPI(nc)
 	s.api.Store(&api)
+
 	// Subscribe to JetStream's advisories. Those about terminated jobs get their own buffer, because any reader can
 	// cause them in bulk. They must not push out the advisories that lead to dead letters.
 	advisories := make(chan *nats.Msg, maxBacklog)
@@ -163,11 +164,18 @@ func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
 		workers.Go(func() { s.runTerminations(ctx, api) })
 	}
 
+	s.handleAdvisoriesAndSweep(ctx, api, advisories, terminations)
+}
+
+// handleAdvisoriesAndSweep handles JetStream's advisories as they arrive, and sweeps all queues every sweepInterval,
+// until ctx is canceled.
+func (s *Service) handleAdvisoriesAndSweep(ctx context.Context, api serverAPI, advisories, terminations <-chan *nats.Msg) {
 	// One node, the primary, should store each dead letter immediately. Shortly after an advisory, every node checks
 	// that it did, and otherwise stores the letter itself (storeOverdue). The timer is nil while there is nothing to
 	// check.
 	var overdue <-chan time.Time
-	for nextSweep := time.After(0); ; {
+	nextSweep := time.After(0)
+	for {
 		select {
 		case <-ctx.Done():
 			return
@@ -209,13 +217,15 @@ func (s *Service) handleAdvisory(ctx context.Context, api serverAPI, m *nats.Msg
 		return
 	}
 
-	switch q := s.track(id); {
+	q := s.track(id)
+	switch {
 	case strings.HasPrefix(m.Subject, advisoryCreated): // a queue was created
 		_ = s.refresh(ctx, api, q) // take a first sample for measuring losses; on error, the next sweep does
 	case strings.HasPrefix(m.Subject, advisoryTerminated): // a job was terminated
 		// Only terminations by the server matter: the message was deleted or expired while a worker had it, so the job
 		// may be lost.
-		if isRemoved := advisory.Reason == reasonRemoved || advisory.Reason == reasonExpired; isRemoved && len(q.maybeRemoved) < maxBacklog {
+		isRemoved := advisory.Reason == reasonRemoved || advisory.Reason == reasonExpired
+		if isRemoved && len(q.maybeRemoved) < maxBacklog {
 			q.maybeRemoved[advisory.Seq] = true
 		}
 	// What remains is a job that ran out of attempts. If too many of those are waiting already, ignore it. searchMissed

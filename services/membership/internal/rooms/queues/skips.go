@@ -272,7 +272,7 @@ func eachMessageInRanges(
 	}
 
 	for _, r := range ranges {
-		for seq, more := r.First, true; more; {
+		for seq := r.First; ; {
 			m, err := api.nextJob(ctx, room, filters, seq)
 			if err != nil {
 				return err
@@ -282,10 +282,15 @@ func eachMessageInRanges(
 			}
 
 			seq = m.Seq + 1
-			if !m.Time.Before(startTime(info)) {
-				if more, err = do(m.Seq); err != nil {
-					return err
-				}
+			if m.Time.Before(startTime(info)) {
+				continue
+			}
+			more, err := do(m.Seq)
+			if err != nil {
+				return err
+			}
+			if !more {
+				break
 			}
 		}
 	}

@@ -37,8 +37,8 @@ func classifyJobs(info *jetstream.ConsumerInfo, lastReports map[uint64]attempt, 
 	lastDelivery := *cmp.Or(info.Delivered.Last, new(leaderSince(info)))
 	hasIdleWorker := info.NumWaiting > 0 && !info.Paused // an idle worker would have got any job that is due
 
-	// Step 1: Make the guess. The jobs may be running if there was a delivery within the ack wait. Otherwise, if a
-	// worker is idle, they can't be due, so they are delayed. If none is idle, they are waiting.
+	// Guess the state of jobs without a report. They may be running if there was a delivery within the ack wait.
+	// Otherwise, if a worker is idle, they can't be due, so they are delayed. If none is idle, they are waiting.
 	guessedState := bus.JobWaiting
 	switch {
 	case now.Sub(lastDelivery) <= ackWait:
@@ -46,14 +46,16 @@ func classifyJobs(info *jetstream.ConsumerInfo, lastReports map[uint64]attempt, 
 	case hasIdleWorker:
 		guessedState = bus.JobDelayed
 	}
-	// Step 2 uses lastDelivery to spot outdated reports. But the server also sets that time when it gets a nak with a
+
+	// lastDelivery helps to spot outdated reports. But the server also sets that time when it gets a nak with a
 	// delay. So it is unreliable if such a nak came within a second of it.
 	isLastDeliveryReliable := !slices.ContainsFunc(slices.Collect(maps.Values(lastReports)), func(a attempt) bool {
 		return a.delay > 0 && lastDelivery.Sub(a.at).Abs() < time.Second
 	})
 
 	jobs := deliveredJobs{reported: map[uint64]bus.JobState{}, counts: map[bus.JobState]int{}}
-	// Step 2: Classify the jobs that have a report. If a job's final ack was missed, there are more reports than
+
+	// Classify the jobs that have a report. If a job's final ack was missed, there are more reports than
 	// unfinished jobs. Go newest first, because the oldest are the likeliest to be over.
 	newestFirst := slices.SortedFunc(maps.Keys(lastReports), func(a, b uint64) int { return lastReports[b].at.Compare(lastReports[a].at) })
 	for _, seq := range newestFirst {
@@ -61,15 +63,7 @@ func classifyJobs(info *jetstream.ConsumerInfo, lastReports map[uint64]attempt, 
 			continue // the job is over, was never delivered, or all unfinished jobs are accounted for
 		}
 
-		// What does the report say, and when does the job become due for redelivery?
-		lastReport := lastReports[seq]
-		state := bus.JobRunning
-		dueAt := lastReport.at.Add(ackWait)
-		if lastReport.isHandedBack { // the worker sent a nak, possibly with a delay
-			state = bus.JobDelayed
-			dueAt = lastReport.at.Add(lastReport.delay)
-		}
-
+		state, dueAt := lastReports[seq].reportedState(ackWait)
 		switch {
 		case now.Before(dueAt): // still running or delayed, as reported
 		// The job has become due, and must have been delivered again: a worker is idle, or there was a later delivery,
@@ -83,9 +77,17 @@ func classifyJobs(info *jetstream.ConsumerInfo, lastReports map[uint64]attempt, 
 		jobs.counts[state]++
 	}
 
-	// Step 3: The remaining jobs have no report.
+	// The remaining jobs have no report.
 	jobs.counts[guessedState] += info.NumAckPending - len(jobs.reported)
 	return jobs
+}
+
+// reportedState returns the job's state according to the worker's report, and when the job becomes due for redelivery.
+func (a attempt) reportedState(ackWait time.Duration) (state bus.JobState, dueAt time.Time) {
+	if a.isHandedBack { // the worker sent a nak, possibly with a delay
+		return bus.JobDelayed, a.at.Add(a.delay)
+	}
+	return bus.JobRunning, a.at.Add(ackWait)
 }
 
 // firstAwaitingRedelivery returns the sequence number from which to look for the oldest job that is waiting to be

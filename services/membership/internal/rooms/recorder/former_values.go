@@ -97,10 +97,13 @@ func (r *Recorder) removePredecessors(ctx context.Context, v stateValue) error {
 
 	for _, key := range formerKeys(r.cfg.View.State(), v.sender) {
 		old, err := r.lastBySubject(ctx, v.room, protocol.StoreSubject(v.room, key, v.topic))
-		if err == nil && old != nil {
-			err = history.Remove(ctx, r.cfg.Conn, v.room, old.Sequence)
-		}
 		if err != nil {
+			return err
+		}
+		if old == nil {
+			continue
+		}
+		if err := history.Remove(ctx, r.cfg.Conn, v.room, old.Sequence); err != nil {
 			return err
 		}
 	}

@@ -239,7 +239,7 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 		first = messages[0].Seq
 	}
 
-	// Step 1: Messages can be missing in three places: before the page's first message, inside the page, or after its
+	// Messages can be missing in three places: before the page's first message, inside the page, or after its
 	// last. The first two show in the page itself. The third matters only if the page isn't full (hasMore is false).
 	isContiguous := count == 0 || !hasGap(messages, messages[0].Seq, messages[count-1].Seq, deleted)
 	startsLate := count > 0 && hasGap(messages, first, messages[0].Seq, deleted)
@@ -250,9 +250,11 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 		return page, nil
 	}
 
-	// Step 2: Ask the stream's leader where the stream begins and ends.
+	// Ask the stream's leader where the stream begins and ends.
 	s, err := r.js.Stream(ctx, protocol.RoomStream(room))
-	readerCouldSkip := !isContiguous || (first > 1 && startsLate) // a late start doesn't count when reading from the very beginning, where old messages have normally expired
+
+	// A late start doesn't count when reading from the very beginning, where old messages have normally expired.
+	readerCouldSkip := !isContiguous || (first > 1 && startsLate)
 	switch {
 	case err != nil && !readerCouldSkip:
 		// There is no leader to ask. At worst the page lacks the newest messages, which the reader gets with its next
@@ -262,7 +264,7 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 		return Page{}, historyUnavailable(room, err)
 	}
 
-	// Step 3: Narrow the range to what the stream should still contain. If the page covers that, it is fine.
+	// Narrow the range to what the stream should still contain. If the page covers that, it is fine.
 	state := s.CachedInfo().State
 	page.Skipped = stream.Skipped(s.CachedInfo().Config)
 	if count == 0 {
@@ -277,34 +279,45 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 		return page, nil
 	}
 
-	// Step 4: Read the range again, this time from all replicas. The callback stops the read with errPageFull.
-	merged := []bus.StoredMessage{}
-	size := 0
-	err = replica.ReadRange(ctx, r.cfg.Conn, protocol.RoomStream(room), first, last, func(m stream.Message) error {
-		stored, err := r.toStoredMessage(room, m)
-		if err != nil {
-			return err
-		}
-		merged = append(merged, stored)
-		size += len(m.Data)
-		if len(merged) == limit || size >= maxPageBytes {
-			return errPageFull
-		}
-		return nil
-	})
-	if err != nil && !errors.Is(err, errPageFull) {
+	merged, isFull, err := r.readFromAllReplicas(ctx, room, first, last, limit)
+	if err != nil {
 		return Page{}, historyUnavailable(room, err)
 	}
 	if count > 0 && len(merged) > count && hasGap(messages, messages[0].Seq, messages[count-1].Seq, deleted.Union(page.Skipped)) {
 		r.cfg.Log.Warn("a node has lost messages of a room: unibusctl cluster check --deep", "room", room)
 	}
-	if err != nil { // errPageFull, the only error that gets here
+	if isFull {
 		hasMore = true
 		last = merged[len(merged)-1].Seq
 	}
 
 	lost, err := r.lostBetween(ctx, room, merged, first, last, page.Skipped)
 	return Page{Messages: merged, Lost: lost, Skipped: page.Skipped, hasMore: hasMore}, err
+}
+
+// readFromAllReplicas returns the messages from first to last that any replica of the room has. isFull reports that it
+// stopped at limit messages or at maxPageBytes.
+func (r *Recorder) readFromAllReplicas(
+	ctx context.Context, room bus.RoomID, first, last uint64, limit int,
+) (messages []bus.StoredMessage, isFull bool, err error) {
+	messages = []bus.StoredMessage{}
+	size := 0
+	err = replica.ReadRange(ctx, r.cfg.Conn, protocol.RoomStream(room), first, last, func(m stream.Message) error {
+		stored, err := r.toStoredMessage(room, m)
+		if err != nil {
+			return err
+		}
+		messages = append(messages, stored)
+		size += len(m.Data)
+		if len(messages) == limit || size >= maxPageBytes {
+			return errPageFull // stops the read
+		}
+		return nil
+	})
+	if errors.Is(err, errPageFull) {
+		return messages, true, nil
+	}
+	return messages, false, err
 }
 
 // expiredTo returns Page.ExpiredTo for an empty page that begins at the sequence first.

@@ -73,51 +73,74 @@ func (r *Recorder) selectMatchingOnLeader(
 	record, _, _ := r.cfg.View.State().Room(room)
 	page := Page{Messages: []bus.StoredMessage{}, Through: last}
 	size := 0
-	nextMatch := make([]*stream.Message, len(filters)) // the next message of each filter, or nil if it has no more
+
+	// nextMatch has the next message of each filter, or nil if it has no more.
+	nextMatch := make([]*stream.Message, len(filters))
+	for i, filter := range filters {
+		var err error
+		nextMatch[i], err = r.firstMatchOnLeader(ctx, room, filter, after, since)
+		if err != nil {
+			return Page{}, historyUnavailable(room, err)
+		}
+	}
 
 	// Each round takes one message, and moves after up to it.
-	for isFirstRound := true; ; isFirstRound = false {
-		var oldest *stream.Message
-		for i, filter := range filters {
-			// Fetch this filter's next match if we have none yet, or if the last round took it.
-			if isFirstRound || (nextMatch[i] != nil && nextMatch[i].Sequence <= after) {
-				query := map[string]any{"next_by_subj": protocol.StoreTopic(room, filter), "seq": after + 1}
-				if isFirstRound && !since.IsZero() {
-					query = map[string]any{"next_by_subj": protocol.StoreTopic(room, filter), "start_time": since}
-				}
-				var err error
-				if nextMatch[i], err = r.getFromLeader(ctx, room, query); err != nil {
-					return Page{}, historyUnavailable(room, err)
-				}
-			}
-			// Ignore messages beyond last, which arrived during this call. A filter that has run out isn't asked again,
-			// so we could miss its new messages while returning those of another.
-			m := nextMatch[i]
-			isInRange := m != nil && m.Sequence <= last
-			if isInRange && (oldest == nil || m.Sequence < oldest.Sequence) {
-				oldest = m
-			}
-		}
+	for {
+		// Ignore messages beyond last, which arrived during this call. A filter that has run out isn't asked again,
+		// so we could miss its new messages while returning those of another.
+		oldest := oldestUpTo(nextMatch, last)
 		if oldest == nil {
 			return page, nil
 		}
-
 		after = oldest.Sequence
-		if record.Hidden.Has(after) {
-			continue // the message was deleted
+
+		if isDeleted := record.Hidden.Has(after); !isDeleted {
+			m, err := r.toStoredMessage(room, *oldest)
+			if err != nil {
+				return Page{}, err
+			}
+			page.Messages = append(page.Messages, m)
+			size += len(m.Data)
+			if len(page.Messages) >= limit || size >= maxPageBytes || r.cfg.Now().After(deadline) {
+				page.Through = after
+				page.hasMore = true
+				return page, nil
+			}
 		}
-		m, err := r.toStoredMessage(room, *oldest)
-		if err != nil {
-			return Page{}, err
-		}
-		page.Messages = append(page.Messages, m)
-		size += len(m.Data)
-		if len(page.Messages) >= limit || size >= maxPageBytes || r.cfg.Now().After(deadline) {
-			page.Through = after
-			page.hasMore = true
-			return page, nil
+
+		// Advance the filters whose match this round has taken.
+		for i, filter := range filters {
+			if nextMatch[i] == nil || nextMatch[i].Sequence > after {
+				continue
+			}
+			var err error
+			nextMatch[i], err = r.firstMatchOnLeader(ctx, room, filter, after, time.Time{})
+			if err != nil {
+				return Page{}, historyUnavailable(room, err)
+			}
 		}
 	}
+}
+
+// firstMatchOnLeader returns the first message that matches filter after the sequence number after, or from the time
+// since if that is set. It returns nil if there is none.
+func (r *Recorder) firstMatchOnLeader(ctx context.Context, room bus.RoomID, filter string, after uint64, since time.Time) (*stream.Message, error) {
+	subject := protocol.StoreTopic(room, filter)
+	if since.IsZero() {
+		return r.getFromLeader(ctx, room, map[string]any{"next_by_subj": subject, "seq": after + 1})
+	}
+	return r.getFromLeader(ctx, room, map[string]any{"next_by_subj": subject, "start_time": since})
+}
+
+// oldestUpTo returns the message with the lowest sequence number, or nil if none is at most last. It skips nil entries.
+func oldestUpTo(messages []*stream.Message, last uint64) (oldest *stream.Message) {
+	for _, m := range messages {
+		isInRange := m != nil && m.Sequence <= last
+		if isInRange && (oldest == nil || m.Sequence < oldest.Sequence) {
+			oldest = m
+		}
+	}
+	return oldest
 }
 
 // scanMatching returns a page of the messages that match filters, by reading the room's whole history page by page

@@ -406,38 +406,48 @@ func (r *Recorder) recordRoom(ctx context.Context, record bus.Room) bool {
 	}
 	newRoom.isJobRoom.Store(retention.Jobs)
 
-	// During a conversion, keep the subscription for a while although the record isn't durable yet. Join the queue
-	// group that the record will specify afterwards (ReservedQueue), because all nodes must use the same one.
-	if !record.Durable {
-		newRoom.convertingUntil = r.cfg.Now().Add(durableRecordTimeout)
-		record.ReservedQueue = true
-	}
-
-	sub, err := r.cfg.Conn.QueueSubscribe(protocol.RoomSubscribe(id), protocol.RecorderQueue(record), func(m *nats.Msg) { r.handleMsg(newRoom, m) })
-	if err == nil {
-		err = sub.SetPendingLimits(maxQueuedMsgs, maxQueuedBytes)
-	}
-	if err != nil {
+	if err := r.subscribeToRoom(newRoom, record); err != nil {
 		r.cfg.Log.Warn("cannot subscribe to a durable room", "room", id, "err", err)
 		return false
 	}
-	newRoom.sub = sub
-	sub.SetClosedHandler(func(string) { // called after the last message was handled
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		delete(r.draining, newRoom)
-	})
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.rooms[id] != nil { // a concurrent call has subscribed first
-		_ = sub.Drain()
+		_ = newRoom.sub.Drain()
 		return true
 	}
 	r.rooms[id] = newRoom
 	r.setStreamLostLocked(newRoom, isLost) // also sets needsStreamCheck to isLost
 	newRoom.needsStreamCheck = newRoom.needsStreamCheck || mustRetryLimits
 	return !isLost
+}
+
+// subscribeToRoom subscribes to the messages that are sent to a room, and sets target.sub.
+func (r *Recorder) subscribeToRoom(target *room, record bus.Room) error {
+	// During a conversion, keep the subscription for a while although the record isn't durable yet. Join the queue
+	// group that the record will specify afterwards (ReservedQueue), because all nodes must use the same one.
+	if !record.Durable {
+		target.convertingUntil = r.cfg.Now().Add(durableRecordTimeout)
+		record.ReservedQueue = true
+	}
+
+	handle := func(m *nats.Msg) { r.handleMsg(target, m) }
+	sub, err := r.cfg.Conn.QueueSubscribe(protocol.RoomSubscribe(record.ID), protocol.RecorderQueue(record), handle)
+	if err != nil {
+		return err
+	}
+	if err := sub.SetPendingLimits(maxQueuedMsgs, maxQueuedBytes); err != nil {
+		return err
+	}
+
+	target.sub = sub
+	sub.SetClosedHandler(func(string) { // called after the last message was handled
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		delete(r.draining, target)
+	})
+	return nil
 }
 
 // durableRecordTimeout is how long a recorder waits for a room that is being converted to be marked durable in its

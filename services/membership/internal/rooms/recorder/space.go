@@ -285,7 +285,8 @@ func (r *Recorder) limiterFor(sender bus.UserKey) senderLimiter {
 // Space returns the bytes that rooms and files reserve on each node, and the bytes that they may reserve.
 // capacity is 0 while it is unknown.
 func (r *Recorder) Space(ctx context.Context) (reserved, capacity int64) {
-	if reserved, capacity = r.knownSpace(); capacity != 0 {
+	reserved, capacity = r.knownSpace()
+	if capacity != 0 {
 		return reserved, capacity
 	}
 	r.refreshLimitAndDetectLoss(ctx) // the node has just started

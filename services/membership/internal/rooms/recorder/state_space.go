@@ -70,32 +70,37 @@ func (r *Recorder) checkStateSpace(room *room, sender bus.UserKey, value *nats.M
 	used := room.usage.bytes + room.usage.bytesSince // the last measured size, plus what this node has stored since
 	r.mu.Unlock()
 
-	// Step 1: Assume the worst case.
+	// Assume the worst case.
 	kind := valueChange{isNewTopic: true, grows: true}
 	if fitsStateRoom(kind, used, limit) {
 		return nil
 	}
 
-	// Step 2: Find out whether value replaces an existing one, and by how much it grows.
+	// Find out whether value replaces an existing one, and by how much it grows.
 	ctx, cancel := context.WithTimeout(context.Background(), usageTimeout) //nolint:forbidigo // a message has no context
 	defer cancel()
 	growth := storedSizeOf(value)
 	replaced, err := r.lastBySubject(ctx, room.id, value.Subject)
+	if err != nil {
+		return r.reject("unavailable", bus.Unavailable, usageUnknownText)
+	}
 	if replaced != nil {
 		growth -= sizeInStream(*replaced)
 		kind = valueChange{grows: growth > 0} // not a new topic after all
 	}
 
-	// Step 3: Find out whether the sender is a small one. Those may use a reserve, so that one large sender can't lock
+	// Find out whether the sender is a small one. Those may use a reserve, so that one large sender can't lock
 	// everyone out. The sender must still be small after this write: with an allowance of 1000 bytes and a growth of
 	// 200, they may now use up to 800.
-	if err == nil && !fitsStateRoom(kind, used, limit) {
-		kind.bySmallSender, err = r.senderUsesAtMost(ctx, room.id, sender, min(limit/smallSenderDivisor, maxSmallSenderBytes)-growth)
+	if !fitsStateRoom(kind, used, limit) {
+		allowance := min(limit/smallSenderDivisor, maxSmallSenderBytes)
+		kind.bySmallSender, err = r.senderUsesAtMost(ctx, room.id, sender, allowance-growth)
+		if err != nil {
+			return r.reject("unavailable", bus.Unavailable, usageUnknownText)
+		}
 	}
 
 	switch {
-	case err != nil:
-		return r.reject("unavailable", bus.Unavailable, usageUnknownText)
 	case !fitsStateRoom(kind, storedSizeOf(value), limit):
 		return r.rejectTooLarge("full", "the value is too large for this state room", room.id)
 	case !fitsStateRoom(kind, used, limit):

@@ -132,25 +132,9 @@ func (r *Recorder) publishToStream(room *room, m Message, onResult func(protocol
 
 	// Authorize last, because the checks above can take longer than the lease lasts. Changes to the sender's access
 	// wait until release is called.
-	release, err := r.cfg.View.Decide(m.Sender, func(state access.State) error {
-		// The server has checked the permission too, but the message may have waited in a queue since.
-		if !canWrite(r.cfg.View, state, room.id, m) {
-			return errWriteForbidden
-		}
-
-		// Don't store the message while a consumer might still deliver it to a user who was removed from the room.
-		if !r.cfg.IsFenced(room.id) {
-			return errNotFenced
-		}
-		return nil
-	})
-	switch {
-	case errors.Is(err, errWriteForbidden):
-		return r.reject("forbidden", bus.Forbidden, errWriteForbidden.Msg)
-	case errors.Is(err, errNotFenced):
-		return r.reject("unavailable", bus.Unavailable, errNotFenced.Error())
-	case err != nil:
-		return r.reject("unavailable", bus.Unavailable, "this node cannot decide now")
+	release, rejection := r.authorizeWrite(room, m)
+	if rejection != nil {
+		return rejection
 	}
 
 	token, rejection := r.addPending(&pendingMessage{
@@ -163,7 +147,8 @@ func (r *Recorder) publishToStream(room *room, m Message, onResult func(protocol
 	}
 
 	out.Reply = r.inbox + "." + token
-	if err = r.cfg.Conn.PublishMsg(out); err == nil {
+	err = r.cfg.Conn.PublishMsg(out)
+	if err == nil {
 		return nil
 	}
 
@@ -178,6 +163,32 @@ func (r *Recorder) publishToStream(room *room, m Message, onResult func(protocol
 		return r.reject("not_sent", bus.Invalid, "the message is larger than the servers' maximum payload")
 	}
 	return r.reject("not_sent", bus.Unavailable, "this node is not connected to its nats-server")
+}
+
+// authorizeWrite decides whether m may be stored in the room now. If so, the caller must call release once the message
+// is stored or has failed.
+func (r *Recorder) authorizeWrite(room *room, m Message) (release func(), rejection *protocol.Recorded) {
+	release, err := r.cfg.View.Decide(m.Sender, func(state access.State) error {
+		// The server has checked the permission too, but the message may have waited in a queue since.
+		if !canWrite(r.cfg.View, state, room.id, m) {
+			return errWriteForbidden
+		}
+
+		// Don't store the message while a consumer might still deliver it to a user who was removed from the room.
+		if !r.cfg.IsFenced(room.id) {
+			return errNotFenced
+		}
+		return nil
+	})
+	switch {
+	case errors.Is(err, errWriteForbidden):
+		return nil, r.reject("forbidden", bus.Forbidden, errWriteForbidden.Msg)
+	case errors.Is(err, errNotFenced):
+		return nil, r.reject("unavailable", bus.Unavailable, errNotFenced.Error())
+	case err != nil:
+		return nil, r.reject("unavailable", bus.Unavailable, "this node cannot decide now")
+	}
+	return release, nil
 }
 
 // reject counts a rejected message in the metrics under the label why, and returns the result to send to its sender.
@@ -369,59 +380,67 @@ func (r *Recorder) handlePubAck(m *nats.Msg) {
 	defer p.release() // stop delaying changes to the sender's access
 
 	var ack pubAck
+	err := json.Unmarshal(m.Data, &ack)
+	isRefusal := err == nil && ack.Error != nil
+	isStored := err == nil && ack.Error == nil && ack.Stream == protocol.RoomStream(p.room.id) && ack.Seq != 0
 
 	// A message that wasn't stored is refunded to the sender's share of the room. State rooms and job rooms have no
 	// shares.
-	switch err := json.Unmarshal(m.Data, &ack); {
+	switch {
+	case isStored:
+		r.confirmStored(p, ack)
 	case len(m.Data) == 0 && m.Header.Get("Status") == "503": // no responders
 		r.refundShare(p)
 		p.onResult(*r.reject("no_leader", bus.Unavailable, "the room has no leader now; try again"))
 		r.mu.Lock()
 		p.room.needsStreamCheck = true
 		r.mu.Unlock()
-	case err == nil && ack.Error != nil && ack.Error.ErrorCode == errCodeWrongSequence:
+	case isRefusal && ack.Error.ErrorCode == errCodeWrongSequence:
 		r.refundShare(p)
 		p.onResult(*r.rejectWithReason(reasonWrongSequence, "condition", bus.Conflict, ack.Error.Description)) // the SDK reads the server's text
-	case err == nil && ack.Error != nil && ack.Error.ErrorCode == errCodeSubjectInFlight:
+	case isRefusal && ack.Error.ErrorCode == errCodeSubjectInFlight:
 		r.refundShare(p)
 		p.onResult(*r.rejectWithReason(reasonSubjectInFlight, "condition", bus.Unavailable, subjectInFlightText))
-	case err == nil && ack.Error != nil && p.room.isStateRoom && stream.IsFull(ack.Error):
+	case isRefusal && p.room.isStateRoom && stream.IsFull(ack.Error):
 		p.onResult(*r.rejectFullState(p.room.id))
-	case err == nil && ack.Error != nil && p.room.isJobRoom.Load() && stream.IsFull(ack.Error):
+	case isRefusal && p.room.isJobRoom.Load() && stream.IsFull(ack.Error):
 		p.onResult(*r.rejectFullJobRoom(p.room.id))
-	case err != nil || ack.Error != nil || ack.Stream != protocol.RoomStream(p.room.id) || ack.Seq == 0:
+	default:
 		r.refundShare(p)
 		if ack.Error == nil || !stream.IsDuplicateInFlight(ack.Error) { // a duplicate in flight is only a retry to a slow stream
 			r.cfg.Log.Warn("a message is not stored", "room", p.room.id, "answer", string(m.Data[:min(len(m.Data), 200)]))
 		}
 		p.onResult(*r.reject("not_stored", bus.Unavailable, "not stored; try again"))
-	default:
-		r.metrics.recorded.Inc()
-		r.outcomes.stored.Add(1)
-		if ack.Duplicate {
-			r.metrics.duplicates.Inc()
-			r.refundShare(p)
-		}
-		r.metrics.storeDuration.Observe(r.cfg.Now().Sub(p.sentAt).Seconds())
-
-		r.mu.Lock()
-		leader := p.room.usage.leader
-		r.mu.Unlock()
-		p.onResult(protocol.Recorded{Seq: ack.Seq, Duplicate: ack.Duplicate, Leader: leader})
-
-		// Track the room's newest sequence number, and schedule its announcement to subscribers.
-		r.mu.Lock()
-		if !ack.Duplicate {
-			r.detectSequenceReset(p, ack.Seq)
-		}
-		if room := p.room; ack.Seq > room.lastSeq {
-			room.lastSeq = ack.Seq
-			room.headsSent = 0
-			room.nextHeadAt = r.cfg.Now().Add(headAnnounceDelays[0])
-			r.wakeTimerLoop()
-		}
-		r.mu.Unlock()
 	}
+}
+
+// confirmStored tells the sender of p that the message is stored, and updates the metrics and the room's position.
+func (r *Recorder) confirmStored(p *pendingMessage, ack pubAck) {
+	r.metrics.recorded.Inc()
+	r.outcomes.stored.Add(1)
+	if ack.Duplicate {
+		r.metrics.duplicates.Inc()
+		r.refundShare(p)
+	}
+	r.metrics.storeDuration.Observe(r.cfg.Now().Sub(p.sentAt).Seconds())
+
+	r.mu.Lock()
+	leader := p.room.usage.leader
+	r.mu.Unlock()
+	p.onResult(protocol.Recorded{Seq: ack.Seq, Duplicate: ack.Duplicate, Leader: leader})
+
+	// Track the room's newest sequence number, and schedule its announcement to subscribers.
+	r.mu.Lock()
+	if !ack.Duplicate {
+		r.detectSequenceReset(p, ack.Seq)
+	}
+	if room := p.room; ack.Seq > room.lastSeq {
+		room.lastSeq = ack.Seq
+		room.headsSent = 0
+		room.nextHeadAt = r.cfg.Now().Add(headAnnounceDelays[0])
+		r.wakeTimerLoop()
+	}
+	r.mu.Unlock()
 }
 
 // replyToSender sends the result to the sender's own inbox. It ignores every other reply

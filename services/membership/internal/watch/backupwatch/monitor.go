@@ -117,7 +117,8 @@ func (m *Monitor) findBackupLag(ctx context.Context, previousResult stateProgres
 	// Without a new backup, the oldest pending change can't get newer. But it can seem to, because the stream keeps
 	// only a key's latest revisions. For example, Monday's change disappears if the same user is changed often enough
 	// afterwards. So keep the earlier time.
-	if cursor.Name == previousResult.newestBackup && !previousResult.oldestPending.IsZero() && oldest.After(previousResult.oldestPending) {
+	wasPendingBefore := cursor.Name == previousResult.newestBackup && !previousResult.oldestPending.IsZero()
+	if wasPendingBefore && oldest.After(previousResult.oldestPending) {
 		oldest = previousResult.oldestPending
 	}
 	return stateProgress{isExpected: true, newestBackup: cursor.Name, oldestPending: oldest}

@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/lists"
+	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
@@ -81,28 +83,40 @@ func (f *Forecaster) measureLimits(ctx context.Context) (out []bus.Limit) {
 
 // roomAndUserLimits returns the per-room and per-user limits that are closest to being reached, the fullest first. It
 // omits limits below minListedUsageRatio, and returns at most maxListedLimits.
-func (f *Forecaster) roomAndUserLimits() (out []bus.Limit) {
-	addIfHigh := func(l bus.Limit) {
-		if l.Limit > 0 && float64(l.Used) >= minListedUsageRatio*float64(l.Limit) {
-			out = append(out, l)
-		}
-	}
+func (f *Forecaster) roomAndUserLimits() []bus.Limit {
 	state := f.cfg.View.State()
+	high := lists.Filter(append(roomLimits(state), f.userLimits(state)...), func(l bus.Limit) bool {
+		return l.Limit > 0 && float64(l.Used) >= minListedUsageRatio*float64(l.Limit)
+	})
+	slices.SortFunc(high, func(a, b bus.Limit) int {
+		return cmp.Compare(float64(b.Used)/float64(b.Limit), float64(a.Used)/float64(a.Limit))
+	})
+	return high[:min(len(high), maxListedLimits)]
+}
 
+// roomLimits returns how full each room's list of deleted messages is.
+func roomLimits(state access.State) (out []bus.Limit) {
 	// Each room has a size-limited list of its deleted ("hidden") messages. Ordinary members may fill only half of it, so
 	// report that limit. The rest is for owners.
 	const hiddenLimit = bus.MaxDeletedSetBytes / 2
 
+	for _, r := range state.Rooms() {
+		out = append(out, bus.Limit{
+			Name: limitHidden + " " + string(r.ID), What: fmt.Sprintf("the list of hidden messages of room %s", r.ID),
+			Used: int64(len(r.Hidden)), Limit: int64(hiddenLimit),
+			Next: bus.Command("unibusctl room show %s", r.ID),
+		})
+	}
+	return out
+}
+
+// userLimits returns how close each active user is to their quota, and to the most rooms that they may be in.
+func (f *Forecaster) userLimits(state access.State) (out []bus.Limit) {
 	// Count the rooms that each user has created, and the space that is charged to each user's quota (the room's
 	// payer). Users can rotate their keys, so both maps are keyed by the newest one.
 	roomsCreated := map[bus.UserKey]int64{}
 	bytesReserved := map[bus.UserKey]int64{}
 	for _, r := range state.Rooms() {
-		addIfHigh(bus.Limit{
-			Name: limitHidden + " " + string(r.ID), What: fmt.Sprintf("the list of hidden messages of room %s", r.ID),
-			Used: int64(len(r.Hidden)), Limit: int64(hiddenLimit),
-			Next: bus.Command("unibusctl room show %s", r.ID),
-		})
 		if r.Exists() {
 			roomsCreated[state.NewestKey(r.Creator)]++
 		}
@@ -116,7 +130,7 @@ func (f *Forecaster) roomAndUserLimits() (out []bus.Limit) {
 			continue
 		}
 		if userAccess, err := state.Access(u.Key); err == nil && userAccess != nil {
-			addIfHigh(bus.Limit{
+			out = append(out, bus.Limit{
 				Name: limitMember + " " + u.Key.NKey(), What: fmt.Sprintf("the rooms in which %s may be", u.Handle),
 				Used: int64(len(userAccess.Rooms)), Limit: record.MaxRoomsPerUser,
 				Next: bus.Command("unibusctl user show %s", u.Handle),
@@ -128,20 +142,16 @@ func (f *Forecaster) roomAndUserLimits() (out []bus.Limit) {
 		}
 		limits := f.cfg.MemberLimits.Times(u.Budget) // Budget is the user's multiple of the default quota; 0 means 1
 		raiseCommand := bus.Command("unibusctl user set %s --quota %d", u.Handle, 2*max(u.Budget, 1))
-		addIfHigh(bus.Limit{
+		out = append(out, bus.Limit{
 			Name: limitBudget + " rooms " + u.Key.NKey(),
 			What: fmt.Sprintf("the rooms that %s may make", u.Handle),
 			Used: roomsCreated[u.Key], Limit: limits.Rooms, Next: raiseCommand,
 		})
-		addIfHigh(bus.Limit{
+		out = append(out, bus.Limit{
 			Name: limitBudget + " space " + u.Key.NKey(),
 			What: fmt.Sprintf("the space of the rooms of %s", u.Handle),
 			Used: bytesReserved[u.Key], Limit: limits.Reserved, Next: raiseCommand,
 		})
 	}
-
-	slices.SortFunc(out, func(a, b bus.Limit) int {
-		return cmp.Compare(float64(b.Used)/float64(b.Limit), float64(a.Used)/float64(a.Limit))
-	})
-	return out[:min(len(out), maxListedLimits)]
+	return out
 }
