@@ -175,97 +175,116 @@ type writeResult struct {
 // If the cluster rejects a change, its item is marked as a conflict, and the import continues. If the outcome of a
 // change is unknown, the import stops.
 func (r *Report) applyChanges(ctx context.Context, con dialog.Console, live *admin.Live, timeout time.Duration) error {
-	// Sort the items into stages. Stage 0 has the revocations. Stages 1 to 3 have the items to create, in the order of
-	// kinds: users, rooms, members.
-	const (
-		stageRevokes = iota
-		stageUsers
-	)
-	stages := make([][]*Item, stageUsers+len(kinds))
-	var total, done int
-	for n := range r.Items {
-		item := &r.Items[n]
-		stage := stageUsers + slices.Index(kinds, item.Kind)
-		switch item.Outcome {
-		case Revoke:
-			stage = stageRevokes
-		case Create: // keeps the stage of its kind
-		default:
-			continue // nothing to write
-		}
-		stages[stage] = append(stages[stage], item)
-		total++
-	}
-
-	var unconfirmedRevokes []string
-	lastProgress := con.Now()
-	for stage, items := range stages {
+	revokes := r.itemsWhere(func(item *Item) bool { return item.Outcome == Revoke })
+	stages := []importStage{{revokes, admin.MaxConcurrentUserChanges}}
+	for _, kind := range kinds {
+		creations := r.itemsWhere(func(item *Item) bool { return item.Outcome == Create && item.Kind == kind })
 		concurrency := admin.MaxConcurrentChanges
-		if stage <= stageUsers { // the two stages that change users
+		if kind == Users {
 			concurrency = admin.MaxConcurrentUserChanges
 		}
+		stages = append(stages, importStage{creations, concurrency})
+	}
 
-		// RunConcurrently takes three functions. The first puts items into groups, whose items are written one at a
-		// time.
-		err := admin.RunConcurrently(len(items), concurrency, func(n int) string { return items[n].serialGroup(n) },
-			func(n int) (writeResult, error) {
-				// The second function writes one item. Any error goes into the result, for the third function to
-				// handle. An error that leaves the outcome unknown is also returned, which stops the import.
-				if err := ctx.Err(); err != nil {
-					err = bus.E(bus.Unavailable, "interrupted: %w", err)
-					return writeResult{err: err}, err
-				}
+	progress := importProgress{con: con, lastShown: con.Now()}
+	for _, stage := range stages {
+		progress.total += len(stage.items)
+	}
 
-				// An interrupt doesn't cancel a change that has begun.
-				change, err := items[n].apply(context.WithoutCancel(ctx), live, timeout)
-				if code := bus.CodeOf(err); code == bus.Unavailable || code == bus.Internal {
-					return writeResult{change, err}, err
-				}
-				return writeResult{change, err}, nil
-			}, func(n int, result writeResult) error {
-				// The third function handles the results, one at a time and in order.
-				item := items[n]
-				switch code := bus.CodeOf(result.err); {
-				case code == bus.Unavailable || code == bus.Internal: // the second function has already stopped the import
-					return nil
-				case result.err != nil: // the cluster rejected the change
-					item.Outcome = Conflict
-					item.Detail = result.err.Error()
-					return nil
-				}
-
-				item.Done = true
-				done++
-				if now := con.Now(); now.Sub(lastProgress) > progressInterval {
-					lastProgress = now
-					con.Infof("importing: %d of %d done", done, total)
-				}
-
-				// The change is stored. Check whether it is confirmed too.
-				switch {
-				case result.Verified: // it is fully confirmed
-				case item.Outcome == Revoke && len(result.Waiting) == 0:
-					// Every service has confirmed the revocation, but some NATS server hasn't confirmed closing the
-					// user's connections. Continue, because further revocations only remove access, and report this one
-					// at the end.
-					unconfirmedRevokes = append(unconfirmedRevokes, item.Name)
-				default: // the services in Waiting didn't respond in time
-					return bus.E(bus.Unavailable, "%s: %w: still waiting for %s",
-						result.What, clierr.ErrNotConfirmed, strings.Join(result.Waiting, ", "))
-				}
-				return nil
-			})
-		if err != nil {
-			return bus.E(bus.CodeOf(err), "the import stopped with %d of %d done: %w", done, total, err).WithHint("repeat the command to continue")
+	for _, stage := range stages {
+		items := stage.items
+		group := func(n int) string { return items[n].serialGroup(n) } // a group's items are written one at a time
+		write := func(n int) (writeResult, error) { return items[n].write(ctx, live, timeout) }
+		record := func(n int, result writeResult) error { return progress.record(items[n], result) } // called in order
+		if err := admin.RunConcurrently(len(items), stage.concurrency, group, write, record); err != nil {
+			return bus.E(bus.CodeOf(err), "the import stopped with %d of %d done: %w", progress.done, progress.total, err).
+				WithHint("repeat the command to continue")
 		}
 	}
 
-	if len(unconfirmedRevokes) > 0 {
+	if unconfirmed := progress.unconfirmedRevokes; len(unconfirmed) > 0 {
 		return bus.E(bus.Unavailable, "the import finished, but these revocations are not confirmed on every node: %s",
-			strings.Join(unconfirmedRevokes, ", ")).
-			WithHint("repeat the revocation for each of these users, starting with: unibusctl user revoke %s --yes", unconfirmedRevokes[0])
+			strings.Join(unconfirmed, ", ")).
+			WithHint("repeat the revocation for each of these users, starting with: unibusctl user revoke %s --yes", unconfirmed[0])
 	}
 	return nil
+}
+
+// importStage is a set of items that may be written concurrently.
+type importStage struct {
+	items       []*Item
+	concurrency int
+}
+
+func (r *Report) itemsWhere(keep func(*Item) bool) (items []*Item) {
+	for n := range r.Items {
+		if item := &r.Items[n]; keep(item) {
+			items = append(items, item)
+		}
+	}
+	return items
+}
+
+// write makes the item's change. Any error goes into the result. An error that leaves the outcome unknown is also
+// returned, to stop the import.
+func (i *Item) write(ctx context.Context, live *admin.Live, timeout time.Duration) (writeResult, error) {
+	if err := ctx.Err(); err != nil {
+		err = bus.E(bus.Unavailable, "interrupted: %w", err)
+		return writeResult{err: err}, err
+	}
+
+	// An interrupt doesn't cancel a change that has begun.
+	change, err := i.apply(context.WithoutCancel(ctx), live, timeout)
+	if isOutcomeUnknown(err) {
+		return writeResult{change, err}, err
+	}
+	return writeResult{change, err}, nil
+}
+
+func isOutcomeUnknown(err error) bool {
+	code := bus.CodeOf(err)
+	return code == bus.Unavailable || code == bus.Internal
+}
+
+// importProgress counts the changes that an import has written, and shows that count from time to time.
+type importProgress struct {
+	con                dialog.Console
+	done, total        int
+	lastShown          time.Time
+	unconfirmedRevokes []string // usernames
+}
+
+// record marks item as done or in conflict, according to the result of writing it. It returns an error if the import
+// must stop because a stored change isn't confirmed.
+func (p *importProgress) record(item *Item, result writeResult) error {
+	if isOutcomeUnknown(result.err) {
+		return nil // Item.write has already stopped the import
+	}
+	if result.err != nil { // the cluster rejected the change
+		item.Outcome = Conflict
+		item.Detail = result.err.Error()
+		return nil
+	}
+
+	item.Done = true
+	p.done++
+	if now := p.con.Now(); now.Sub(p.lastShown) > progressInterval {
+		p.lastShown = now
+		p.con.Infof("importing: %d of %d done", p.done, p.total)
+	}
+
+	switch {
+	case result.Verified:
+		return nil
+	case item.Outcome == Revoke && len(result.Waiting) == 0:
+		// Every service has confirmed the revocation, but some NATS server hasn't confirmed closing the user's
+		// connections. Continue, because further revocations only remove access, and report this one at the end.
+		p.unconfirmedRevokes = append(p.unconfirmedRevokes, item.Name)
+		return nil
+	default: // the services in Waiting didn't respond in time
+		return bus.E(bus.Unavailable, "%s: %w: still waiting for %s",
+			result.What, clierr.ErrNotConfirmed, strings.Join(result.Waiting, ", "))
+	}
 }
 
 // serialGroup returns the group of the item at index n. Items in the same group aren't written concurrently. This

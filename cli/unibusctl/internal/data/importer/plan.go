@@ -76,35 +76,7 @@ type planner struct {
 
 // plan decides the outcome of every document in the import file, in the order in which they will be written to the cluster.
 func (p *planner) plan() {
-	p.names = map[bus.UserKey]bus.Handle{}
-	p.skippedUsers = map[bus.UserKey]string{}
-	p.statusAfter = map[bus.UserKey]bus.Status{}
-	p.inConflict = map[any]bool{}
-	p.roomActiveAfter = map[bus.RoomID]bool{}
-	p.owners = map[bus.RoomID][]bus.UserKey{}
-	p.roomCounts = map[bus.UserKey]int{}
-
-	// Index the cluster's state and the file.
-	for _, u := range p.docs.users {
-		p.names[u.Key] = u.Handle
-	}
-	for _, u := range p.state.Users() {
-		p.statusAfter[u.Key] = u.Status
-		p.names[u.Key] = u.Handle
-	}
-	for _, r := range p.state.Rooms() {
-		p.roomActiveAfter[r.ID] = r.Status == bus.RoomActive
-	}
-	for _, m := range p.state.Memberships() {
-		if m.Status == bus.Present && p.roomActiveAfter[m.Room] {
-			p.roomCounts[m.User]++
-		}
-	}
-	for _, m := range p.docs.members {
-		if !m.removed && m.role == bus.Owner {
-			p.owners[m.room] = append(p.owners[m.room], m.user)
-		}
-	}
+	p.buildIndexes()
 
 	// Sort the documents by name, so that the plan doesn't depend on their order in the file.
 	slices.SortFunc(p.docs.users, func(x, y userDocument) int { return cmp.Compare(x.Handle, y.Handle) })
@@ -135,6 +107,38 @@ func (p *planner) plan() {
 	}
 
 	p.listNotInSource()
+}
+
+// buildIndexes fills the planner's lookup tables from the cluster's state and the file.
+func (p *planner) buildIndexes() {
+	p.names = map[bus.UserKey]bus.Handle{}
+	p.skippedUsers = map[bus.UserKey]string{}
+	p.statusAfter = map[bus.UserKey]bus.Status{}
+	p.inConflict = map[any]bool{}
+	p.roomActiveAfter = map[bus.RoomID]bool{}
+	p.owners = map[bus.RoomID][]bus.UserKey{}
+	p.roomCounts = map[bus.UserKey]int{}
+
+	for _, u := range p.docs.users {
+		p.names[u.Key] = u.Handle
+	}
+	for _, u := range p.state.Users() {
+		p.statusAfter[u.Key] = u.Status
+		p.names[u.Key] = u.Handle
+	}
+	for _, r := range p.state.Rooms() {
+		p.roomActiveAfter[r.ID] = r.Status == bus.RoomActive
+	}
+	for _, m := range p.state.Memberships() {
+		if m.Status == bus.Present && p.roomActiveAfter[m.Room] {
+			p.roomCounts[m.User]++
+		}
+	}
+	for _, m := range p.docs.members {
+		if !m.removed && m.role == bus.Owner {
+			p.owners[m.room] = append(p.owners[m.room], m.user)
+		}
+	}
 }
 
 // missingDependency returns a Conflict item for a document that refers to a user or room which will not exist after the
@@ -332,13 +336,14 @@ func (p *planner) planMembership(m memberDocument) Item {
 	}
 
 	current, _, hasRecord := p.state.Membership(m.room, m.user)
+	isMemberHere := hasRecord && current.Status == bus.Present
 	userStatus, userExists := p.statusAfter[m.user]
 	isRoomActive, roomExists := p.roomActiveAfter[m.room]
 	whySkipped := p.skippedUsers[m.user]
 	switch {
-	case hasRecord && current.Status == bus.Present && current.Role == m.role && !m.removed:
+	case isMemberHere && current.Role == m.role && !m.removed:
 		return newItem(Unchanged, "%s", m.role)
-	case hasRecord && current.Status == bus.Present && m.removed:
+	case isMemberHere && m.removed:
 		return newItem(Conflict, "removed there, %s here: unibusctl room remove %s %s", current.Role, m.room, p.nameOf(m.user))
 	case m.removed:
 		return newItem(Skipped, "removed there")
@@ -354,7 +359,7 @@ func (p *planner) planMembership(m memberDocument) Item {
 		return newItem(Skipped, "the user is revoked")
 	case !isRoomActive:
 		return newItem(Skipped, "the room is archived")
-	case hasRecord && current.Status == bus.Present:
+	case isMemberHere:
 		return newItem(Conflict, "%s there, %s here: unibusctl room add %s %s --role %s", m.role, current.Role, m.room,
 			p.nameOf(m.user), m.role)
 	case p.roomCounts[m.user] >= record.MaxRoomsPerUser:
@@ -414,7 +419,8 @@ func (p *planner) listNotInSource() {
 	}
 	for _, m := range p.state.Memberships() {
 		// Report a missing member only if the file has the room.
-		if u, _, _ := p.state.User(m.User); m.Status == bus.Present && inSource[m.Room] && u.Status != bus.Revoked {
+		u, _, _ := p.state.User(m.User)
+		if m.Status == bus.Present && inSource[m.Room] && u.Status != bus.Revoked {
 			addIfMissing(Members, memberID{m.Room, m.User}, string(m.Room)+"/"+p.nameOf(m.User))
 		}
 	}

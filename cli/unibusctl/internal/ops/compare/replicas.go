@@ -83,58 +83,44 @@ func Replicas(ctx context.Context, endpoints nodes.Reach, busSeed string) ([]rep
 		return nil, err
 	}
 
-	type job struct {
-		nc   *nats.Conn
-		name string
-	}
-	jobs := []job{}
+	var jobs []streamToCompare
 	for _, s := range stream.Definitions() {
-		jobs = append(jobs, job{opsConn, s.Name})
+		jobs = append(jobs, streamToCompare{opsConn, s.Name})
 	}
 	for _, room := range rooms {
 		if room.Durable {
-			jobs = append(jobs, job{roomsConn, protocol.RoomStream(room.ID)})
+			jobs = append(jobs, streamToCompare{roomsConn, protocol.RoomStream(room.ID)})
 		}
 	}
-	jobs = append(jobs, job{roomsConn, files.Stream})
+	jobs = append(jobs, streamToCompare{roomsConn, files.Stream})
 
 	// Compare a few streams at a time. The first error cancels the rest.
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	slots := make(chan struct{}, maxConcurrentCompares)
-	results, _ := nodes.MapConcurrently(jobs, func(j job) (replica.Comparison, error) {
+	results, _ := nodes.MapConcurrently(jobs, func(j streamToCompare) (replica.Comparison, error) {
 		slots <- struct{}{}
 		defer func() { <-slots }()
 
 		comparison, err := checkUnibusStream(ctx, endpoints, j.nc, j.name)
-		if err != nil {
-			// A room that was purged in the meantime is no error. It gets a zero result, without a stream name, which
-			// is dropped below.
-			comparison = replica.Comparison{}
-			if err = ignoreIfPurged(err, j.name,
-				func() ([]bus.Room, error) { return rescue.UnpurgedRooms(ctx, opsConn) }); err != nil {
-				// Any other failure stops the run. The stream gets a result with its name, but no nodes, which shows it
-				// as unfinished.
-				if bus.CodeOf(err) == bus.NotFound {
-					err = bus.E(bus.NotFound, "%w", err).WithHint("%s", bus.ShellLiteral(lostStreamHint(j.name)))
-				}
-				cancel(err) // Cause returns only the first error
-				comparison = replica.Comparison{Stream: j.name, Nodes: []string{}, Missing: []string{}, Differences: []replica.Difference{}}
-			}
+		if err == nil {
+			return comparison, nil
 		}
-		return comparison, nil
-	})
 
-	// If a node timed out on a stream but responded for others, it may just have been busy. Retry such streams one at a
-	// time. A failed retry leaves the first result in place.
-	retryDeadline := time.Now().Add(compareRetryTimeout)
-	for _, i := range comparisonsToRetry(results) {
-		for try := 0; try < maxCompareRetries && len(results[i].Missing) > 0 && time.Now().Before(retryDeadline); try++ {
-			if retried, err := checkUnibusStream(ctx, endpoints, jobs[i].nc, jobs[i].name); err == nil {
-				results[i] = retried
-			}
+		// A room that was purged in the meantime is no error. It gets a zero result, which is dropped below.
+		err = ignoreIfPurged(err, j.name, func() ([]bus.Room, error) { return rescue.UnpurgedRooms(ctx, opsConn) })
+		if err == nil {
+			return replica.Comparison{}, nil
 		}
-	}
+
+		// Any other failure stops the run. A result with a name but no nodes shows the stream as unfinished.
+		if bus.CodeOf(err) == bus.NotFound {
+			err = bus.E(bus.NotFound, "%w", err).WithHint("%s", bus.ShellLiteral(lostStreamHint(j.name)))
+		}
+		cancel(err) // Cause returns only the first error
+		return replica.Comparison{Stream: j.name, Nodes: []string{}, Missing: []string{}, Differences: []replica.Difference{}}, nil
+	})
+	retryTimedOut(ctx, endpoints, jobs, results)
 
 	// Drop the results of purged rooms.
 	results = slices.DeleteFunc(results, func(c replica.Comparison) bool { return c.Stream == "" })
@@ -142,6 +128,28 @@ func Replicas(ctx context.Context, endpoints nodes.Reach, busSeed string) ([]rep
 		return results, context.Cause(ctx)
 	}
 	return results, markMessagesLostEverywhere(ctx, opsConn, roomsConn, results)
+}
+
+// streamToCompare names one of unibus's own streams, with the connection that can read it.
+type streamToCompare struct {
+	nc   *nats.Conn
+	name string
+}
+
+// retryTimedOut compares those streams again, one at a time, on which a node timed out although it responded for
+// others: it may just have been busy. results has one entry per stream, which a successful retry replaces.
+func retryTimedOut(ctx context.Context, endpoints nodes.Reach, streams []streamToCompare, results []replica.Comparison) {
+	deadline := time.Now().Add(compareRetryTimeout)
+	for _, i := range comparisonsToRetry(results) {
+		for range maxCompareRetries {
+			if len(results[i].Missing) == 0 || !time.Now().Before(deadline) {
+				break
+			}
+			if retried, err := checkUnibusStream(ctx, endpoints, streams[i].nc, streams[i].name); err == nil {
+				results[i] = retried
+			}
+		}
+	}
 }
 
 // Stream compares the replicas of one of unibus's own streams, message by message. busSeed is the seed file of the key

@@ -61,28 +61,29 @@ func sampleSoleCopies(ctx context.Context, servers sys.AppSurvey, account bus.Ap
 
 	candidates := map[string][]replicaSet{}
 	var began time.Time
-	for sampleCount := 0; ; {
-		// Take a sample. If a server doesn't respond, ignore this poll and try again.
-		if replicasByNode, err := appstream.ReplicasByNode(ctx, servers, account); err == nil && len(replicasByNode) == len(servers.Nodes) {
-			// Count the sample, and start the clock with the first.
-			if sampleCount++; sampleCount == 1 {
+	sampleCount := 0
+	for {
+		// If a server doesn't respond, ignore this poll and try again.
+		replicasByNode, err := appstream.ReplicasByNode(ctx, servers, account)
+		if err == nil && len(replicasByNode) == len(servers.Nodes) {
+			if sampleCount == 0 {
 				began = time.Now()
 			}
+			sampleCount++
 
-			// Rebuild candidates from the streams that still qualify.
+			// Add this sample to each stream's earlier ones, and keep the streams that still qualify. A stream that
+			// failed once has lost its earlier samples, so it has fewer than sampleCount, and stays out.
 			previous := candidates
 			candidates = map[string][]replicaSet{}
 			for name, set := range groupByStream(replicasByNode) {
-				// Add this sample to the stream's earlier ones. A stream that failed once has lost its earlier samples,
-				// so it has fewer than sampleCount, and stays out.
-				if samples := append(previous[name], set); len(samples) == sampleCount &&
-					slices.Contains(nodesOfInterest, soleHolder(samples)) {
+				samples := append(previous[name], set)
+				if len(samples) == sampleCount && slices.Contains(nodesOfInterest, soleHolder(samples)) {
 					candidates[name] = samples
 				}
 			}
 
-			// Stop after enough samples and time, or as soon as no stream qualifies.
-			if sampledLongEnough := sampleCount >= minSamples && time.Since(began) >= countPeriod; sampledLongEnough || len(candidates) == 0 {
+			sampledLongEnough := sampleCount >= minSamples && time.Since(began) >= countPeriod
+			if sampledLongEnough || len(candidates) == 0 {
 				return candidates, nil
 			}
 		}

@@ -88,9 +88,9 @@ func (c *checker) readSettingHistory(ctx context.Context, live *admin.Live) (cha
 		q := bus.AuditQuery{Action: action, Kind: bus.AuditOutcome, Limit: auditPageSize}
 
 		// Read all pages. Audit returns the cursor for the next one, which is empty after the last.
-		for hasMore := true; hasMore; hasMore = q.After != "" {
-			var page []bus.AuditRecord
-			if page, q.After, err = live.Audit(ctx, q); err != nil {
+		for {
+			page, next, err := live.Audit(ctx, q)
+			if err != nil {
 				return nil, err
 			}
 			for _, r := range page {
@@ -98,6 +98,10 @@ func (c *checker) readSettingHistory(ctx context.Context, live *admin.Live) (cha
 					changes = append(changes, r.AuditEntry)
 				}
 			}
+			if next == "" {
+				break
+			}
+			q.After = next
 		}
 	}
 	return changes, nil

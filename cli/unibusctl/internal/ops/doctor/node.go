@@ -366,14 +366,40 @@ func (c *checker) checkLoopback(ctx context.Context, n *targetNode) {
 	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(time.Second))
 	defer cancel()
 
-	// Collect the addresses to try. If the node runs on this host, that includes all of the host's addresses.
-	localAddrs := localAddresses()
-	var addresses []string
+	addresses := outsideAddresses(n.inventoryEntry.Addresses(), localAddresses())
+	if len(addresses) == 0 {
+		c.addSkipped("monitors from outside: this machine has no address but loopback")
+		return
+	}
+
+	ports := n.inventoryEntry.Ports
+	exposed := findOpenPorts(ctx, addresses, map[string]int{
+		"monitor":                      ports.Monitor,
+		"membership's admin listener":  ports.MembershipAdmin,
+		"authcallout's admin listener": ports.AuthcalloutAdmin,
+	})
+
+	switch {
+	case len(exposed) > 0:
+		c.addCheck(diag.Critical, n.name, "monitor.loopback",
+			"on the node, bind the listener to 127.0.0.1: http in nats/node.conf, or UNIBUS_ADMIN_LISTEN in membership.env or authcallout.env",
+			"%s", strings.Join(exposed, "; "))
+	case n.info.ID == "": // every port of a dead node is closed, and nats.tls has reported that
+	case c.isOutOfTime(): // the dials were cut short, so their failure proves nothing
+		c.addError(diag.Unknown, n.name, "monitor.loopback", "", context.DeadlineExceeded)
+	default:
+		c.addCheck(diag.OK, n.name, "monitor.loopback", "", "not reachable from other machines")
+	}
+}
+
+// outsideAddresses returns the addresses at which other machines might reach a node: its own, apart from loopback. If
+// the node runs on this host, they include all of hostAddresses.
+func outsideAddresses(nodeAddresses, hostAddresses []string) (addresses []string) {
 	isLocalNode := false
-	for _, address := range n.inventoryEntry.Addresses() {
+	for _, address := range nodeAddresses {
 		ip := net.ParseIP(address)
 		isLoopback := ip.IsLoopback() // false for a DNS name, whose ip is nil
-		if isLoopback || slices.Contains(localAddrs, ip.String()) {
+		if isLoopback || slices.Contains(hostAddresses, ip.String()) {
 			isLocalNode = true
 		}
 		if !isLoopback {
@@ -381,24 +407,19 @@ func (c *checker) checkLoopback(ctx context.Context, n *targetNode) {
 		}
 	}
 	if isLocalNode {
-		addresses = append(addresses, localAddrs...)
+		addresses = append(addresses, hostAddresses...)
 	}
-	if len(addresses) == 0 {
-		c.addSkipped("monitors from outside: this machine has no address but loopback")
-		return
-	}
+	return addresses
+}
 
-	// Try each port on each address.
-	listeners := map[string]int{
-		"monitor":                     n.inventoryEntry.Ports.Monitor,
-		"membership's admin listener": n.inventoryEntry.Ports.MembershipAdmin, "authcallout's admin listener": n.inventoryEntry.Ports.AuthcalloutAdmin,
-	}
+// findOpenPorts dials each listener's port on each address, all at once. It returns a sorted description of those that
+// accept the connection.
+func findOpenPorts(ctx context.Context, addresses []string, portsByListener map[string]int) (open []string) {
 	var mu sync.Mutex
-	exposed := []string{}
-	var work sync.WaitGroup
-	for name, port := range listeners {
+	var dials sync.WaitGroup
+	for name, port := range portsByListener {
 		for _, address := range addresses {
-			work.Go(func() {
+			dials.Go(func() {
 				conn, err := new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort(address, strconv.Itoa(port)))
 				if err != nil {
 					return
@@ -406,28 +427,14 @@ func (c *checker) checkLoopback(ctx context.Context, n *targetNode) {
 				_ = conn.Close()
 				mu.Lock()
 				defer mu.Unlock()
-				exposed = append(exposed, fmt.Sprintf("%s answers on %s:%d", name, address, port))
+				open = append(open, fmt.Sprintf("%s answers on %s:%d", name, address, port))
 			})
 		}
 	}
-	work.Wait()
+	dials.Wait()
 
-	if len(exposed) == 0 && n.info.ID == "" { // every port of a dead node is closed, and nats.tls has reported that
-		return
-	}
-	if len(exposed) == 0 && c.isOutOfTime() { // the dials were cut short, so their failure proves nothing
-		c.addError(diag.Unknown, n.name, "monitor.loopback", "", context.DeadlineExceeded)
-		return
-	}
-	if len(exposed) == 0 {
-		c.addCheck(diag.OK, n.name, "monitor.loopback", "", "not reachable from other machines")
-		return
-	}
-
-	slices.Sort(exposed)
-	c.addCheck(diag.Critical, n.name, "monitor.loopback",
-		"on the node, bind the listener to 127.0.0.1: http in nats/node.conf, or UNIBUS_ADMIN_LISTEN in membership.env or authcallout.env",
-		"%s", strings.Join(exposed, "; "))
+	slices.Sort(open)
+	return open
 }
 
 // localAddresses returns this host's IP addresses, except loopback and link-local ones.
@@ -463,6 +470,20 @@ func (c *checker) checkVarz(ctx context.Context, n *targetNode) {
 	}
 	c.connections.Add(int64(varz.Connections)) // the total tells checkPacing whether the cluster is busy
 
+	c.checkListeners(n, varz)
+
+	durabilityProblem := ""
+	if config := varz.JetStream.Config; config == nil || !config.SyncAlways || !config.Strict {
+		durabilityProblem = "jetstream is off, or runs without sync_interval: always or strict: true"
+	}
+	c.addPassOrFail(n.name, "durability", "unibusctl config check --dir /etc/unibus, on the node",
+		"every write is synced before it is acknowledged", durabilityProblem)
+
+	c.checkConfigDrift(ctx, n, varz.ConfigDigest)
+}
+
+// checkListeners checks that the server has no listener that would bypass the auth callout or expose the monitor.
+func (c *checker) checkListeners(n *targetNode, varz sys.Varz) {
 	okDetail := "no leafnode, websocket, mqtt or gateway; the monitor on loopback"
 	unexpectedLeafPort := varz.Leaf.Port
 
@@ -490,15 +511,6 @@ func (c *checker) checkVarz(ctx context.Context, n *targetNode) {
 	}
 	slices.Sort(problems)
 	c.addPassOrFail(n.name, "listeners", "unibusctl config check --dir /etc/unibus, on the node", okDetail, strings.Join(problems, "; "))
-
-	durabilityProblem := ""
-	if config := varz.JetStream.Config; config == nil || !config.SyncAlways || !config.Strict {
-		durabilityProblem = "jetstream is off, or runs without sync_interval: always or strict: true"
-	}
-	c.addPassOrFail(n.name, "durability", "unibusctl config check --dir /etc/unibus, on the node",
-		"every write is synced before it is acknowledged", durabilityProblem)
-
-	c.checkConfigDrift(ctx, n, varz.ConfigDigest)
 }
 
 // fetchVarz reads a server's VARZ. It uses the system account if reach has its seed, and otherwise the HTTP monitoring
@@ -518,9 +530,10 @@ func fetchVarz(ctx context.Context, reach nodes.Reach, natsURL string, entry *in
 	}
 
 	monitor, err := sys.NewMonitor(fmt.Sprintf("http://127.0.0.1:%d", entry.Ports.Monitor))
-	if err == nil {
-		varz, err = monitor.Varz(ctx)
+	if err != nil {
+		return varz, true, err
 	}
+	varz, err = monitor.Varz(ctx)
 	return varz, true, err
 }
 

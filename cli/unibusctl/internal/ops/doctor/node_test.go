@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"slices"
 	"testing"
 
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
@@ -28,5 +29,18 @@ func TestWrongClockIsKnownByItsCode(t *testing.T) {
 func TestFailedSSHProvesNoRefusal(t *testing.T) {
 	if ignoreRejection(remote.ErrNoTunnel) == nil {
 		t.Error("a failure of ssh looks like a refusal")
+	}
+}
+
+func TestOutsideAddressesIncludeTheHostsOnlyForALocalNode(t *testing.T) {
+	host := []string{"192.0.2.1", "192.0.2.2"}
+	for name, c := range map[string]struct{ node, want []string }{
+		"remote node":      {[]string{"192.0.2.9", "n1.example"}, []string{"192.0.2.9", "n1.example"}},
+		"node on loopback": {[]string{"127.0.0.1"}, host},
+		"node on the host": {[]string{"192.0.2.2", "n1.example"}, []string{"192.0.2.2", "n1.example", "192.0.2.1", "192.0.2.2"}},
+	} {
+		if got := outsideAddresses(c.node, host); !slices.Equal(got, c.want) {
+			t.Errorf("%s: got %v, want %v", name, got, c.want)
+		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/lists"
 	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/diag"
@@ -70,19 +71,20 @@ func deriveProbe(seedFile, purpose string) (p probeUser, err error) {
 
 // deriveTestUsers derives the keys of doctor's three test users from the operator's seed in the file opsSeed.
 func deriveTestUsers(opsSeed string) (*probeSet, error) {
-	p := &probeSet{}
-
-	// Each purpose gives a different key: for the user in the test room, the one outside it, and the revoked one.
-	for _, u := range []struct {
-		to      *probeUser
-		purpose string
-	}{{&p.member, "in"}, {&p.nonMember, "out"}, {&p.revoked, "gone"}} {
-		var err error
-		if *u.to, err = deriveProbe(opsSeed, u.purpose); err != nil {
-			return nil, err
-		}
+	// Each purpose gives a different key.
+	member, err := deriveProbe(opsSeed, "in")
+	if err != nil {
+		return nil, err
 	}
-	return p, nil
+	nonMember, err := deriveProbe(opsSeed, "out")
+	if err != nil {
+		return nil, err
+	}
+	revoked, err := deriveProbe(opsSeed, "gone")
+	if err != nil {
+		return nil, err
+	}
+	return &probeSet{member: member, nonMember: nonMember, revoked: revoked}, nil
 }
 
 // checkRecords reports the records of the control-plane state that can't be read.
@@ -175,31 +177,57 @@ func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, prob
 	tag := probes.member.key.Hex()[:8]
 	probes.room = bus.RoomID("doctor-" + tag)
 
-	// applyChange makes a change with a short timeout, and records it in the audit log.
-	applyChange := func(action string, auditEntry bus.AuditEntry, do func(ctx context.Context) (change.Result, error)) (bus.Change, error) {
-		return live.Record(ctx, action, auditEntry, func() (bus.Change, error) {
-			writeCtx, cancel := context.WithTimeout(ctx, c.stepTimeout(ackTimeout))
-			defer cancel()
-			return change.ToChange(do(writeCtx))
-		})
+	if err := c.createProbeRecords(ctx, live, probes, tag); err != nil {
+		return err
+	}
+	if err := c.waitForOldLeases(ctx, live); err != nil {
+		return err
 	}
 
+	// Let the two active users connect for the duration of the checks.
+	until := c.Now().Add(probeAccessTTL)
+	results, err := nodes.MapConcurrently([]probeUser{probes.member, probes.nonMember}, func(u probeUser) (bus.Change, error) {
+		return c.applyChange(ctx, live, "user.set", bus.AuditEntry{User: u.key.NKey(), Detail: selftest.ExpiryDetail},
+			func(ctx context.Context) (change.Result, error) {
+				return live.Store.PatchUser(ctx, u.key, bus.UserPatch{Expires: true, ExpiresAt: &until})
+			})
+	})
+	if err != nil {
+		return err
+	}
+
+	// Record the "callouts" check. Waiting lists the services that didn't acknowledge a change in time.
+	unresponsive := lists.SortedSet(slices.Concat(results[0].Waiting, results[1].Waiting))
+	if len(unresponsive) > 0 {
+		err = fmt.Errorf("access changes are delayed by %s", strings.Join(unresponsive, ", "))
+	}
+	const hint = "systemctl status unibus-authcallout unibus-membership, on that node"
+	okText := "every service with a lease acknowledged a change: " + results[0].Callouts + " callouts" // such as "3/3 callouts"
+	c.addOKOrError("cluster", "callouts", hint, okText, err)
+	return nil
+}
+
+// createProbeRecords creates those of doctor's test users and test room that don't exist yet. tag goes into the
+// usernames.
+func (c *checker) createProbeRecords(ctx context.Context, live *admin.Live, probes *probeSet, tag string) error {
 	// Create the three users.
 	for suffix, u := range map[string]probeUser{"in": probes.member, "out": probes.nonMember, "gone": probes.revoked} {
 		handle := bus.Handle("doctor-" + tag + "-" + suffix)
-		auditEntry := bus.AuditEntry{User: u.key.NKey(), Detail: selftest.AddDetail}
-		if _, _, ok := live.View.State().User(u.key); !ok {
-			if _, err := applyChange("user.add", auditEntry, func(ctx context.Context) (change.Result, error) {
+		if _, _, exists := live.View.State().User(u.key); exists {
+			continue
+		}
+		_, err := c.applyChange(ctx, live, "user.add", bus.AuditEntry{User: u.key.NKey(), Detail: selftest.AddDetail},
+			func(ctx context.Context) (change.Result, error) {
 				return live.Store.AddUser(ctx, u.key, handle, bus.Member)
-			}); err != nil {
-				return err
-			}
+			})
+		if err != nil {
+			return err
 		}
 	}
 
 	// Revoke one of them.
 	if u, _, _ := live.View.State().User(probes.revoked.key); u.Status != bus.Revoked {
-		_, err := applyChange("user.revoke", bus.AuditEntry{User: probes.revoked.key.NKey()},
+		_, err := c.applyChange(ctx, live, "user.revoke", bus.AuditEntry{User: probes.revoked.key.NKey()},
 			func(ctx context.Context) (change.Result, error) {
 				return live.Store.RevokeUser(ctx, probes.revoked.key)
 			})
@@ -214,7 +242,7 @@ func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, prob
 		if _, _, ok := live.View.State().Membership(probes.room, probes.member.key); ok {
 			break
 		}
-		_, err := applyChange("room.create", bus.AuditEntry{User: probes.member.key.NKey(), Room: probes.room},
+		_, err := c.applyChange(ctx, live, "room.create", bus.AuditEntry{User: probes.member.key.NKey(), Room: probes.room},
 			func(ctx context.Context) (change.Result, error) {
 				return live.Store.CreateRoom(ctx, probes.room, probes.member.key, bus.RoomOptions{Description: "probe of unibusctl doctor"})
 			})
@@ -222,33 +250,18 @@ func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, prob
 			return err
 		}
 	}
-
-	if err := c.waitForOldLeases(ctx, live); err != nil {
-		return err
-	}
-
-	// Let the two active users connect for the duration of the checks.
-	until := c.Now().Add(probeAccessTTL)
-	results, err := nodes.MapConcurrently([]probeUser{probes.member, probes.nonMember}, func(u probeUser) (bus.Change, error) {
-		return applyChange("user.set", bus.AuditEntry{User: u.key.NKey(), Detail: selftest.ExpiryDetail},
-			func(ctx context.Context) (change.Result, error) {
-				return live.Store.PatchUser(ctx, u.key, bus.UserPatch{Expires: true, ExpiresAt: &until})
-			})
-	})
-	if err != nil {
-		return err
-	}
-
-	// Record the "callouts" check. Waiting lists the services that didn't acknowledge a change in time.
-	unresponsive := slices.Concat(results[0].Waiting, results[1].Waiting)
-	slices.Sort(unresponsive)
-	unresponsive = slices.Compact(unresponsive)
-	if len(unresponsive) > 0 {
-		err = fmt.Errorf("access changes are delayed by %s", strings.Join(unresponsive, ", "))
-	}
-	c.addOKOrError("cluster", "callouts", "systemctl status unibus-authcallout unibus-membership, on that node", // the hint if it fails
-		"every service with a lease acknowledged a change: "+results[0].Callouts+" callouts", err) // the text if it passes; Callouts is a count such as "3/3"
 	return nil
+}
+
+// applyChange makes a change with a short timeout, and records it in the audit log.
+func (c *checker) applyChange(
+	ctx context.Context, live *admin.Live, action string, auditEntry bus.AuditEntry, do func(context.Context) (change.Result, error),
+) (bus.Change, error) {
+	return live.Record(ctx, action, auditEntry, func() (bus.Change, error) {
+		writeCtx, cancel := context.WithTimeout(ctx, c.stepTimeout(ackTimeout))
+		defer cancel()
+		return change.ToChange(do(writeCtx))
+	})
 }
 
 // waitForOldLeases waits while the users' stream is so young that changes to it wait for leases from an earlier stream.
@@ -447,16 +460,23 @@ func forbiddenOperations(p *probeSet, self, other bus.UserKey) []permissionProbe
 // checkNonMember connects to a node as the test user who is in no room, and checks that this user can use their own
 // inbox and notices, but nothing else.
 func (c *checker) checkNonMember(ctx context.Context, n *targetNode, probes *probeSet) {
-	nc, err := c.connectAs(n.natsURL, probes.nonMember)
-	if err == nil {
-		defer nc.Close()
-		key := probes.nonMember.key
-		allowed := []permissionProbe{subscribeProbe(protocol.InboxPrefix(key) + ".probe"), subscribeProbe(protocol.NoticeSubscribe(key))}
-		forbidden := append(forbiddenOperations(probes, key, probes.member.key),
-			subscribeProbe(protocol.RoomSubscribe(probes.room)), publishProbe(protocol.RoomSubject(probes.room, key, "probe")))
-		err = c.tryPermissions(ctx, nc, allowed, forbidden)
-	}
+	err := c.tryAsNonMember(ctx, n, probes)
 	c.addOKOrError(n.name, "allow.roomless", "journalctl -u unibus-authcallout, on the node", "inbox and notices, nothing more", err)
+}
+
+// tryAsNonMember returns an error if the test user who is in no room can do more or less on the node than they should.
+func (c *checker) tryAsNonMember(ctx context.Context, n *targetNode, probes *probeSet) error {
+	nc, err := c.connectAs(n.natsURL, probes.nonMember)
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+
+	key := probes.nonMember.key
+	allowed := []permissionProbe{subscribeProbe(protocol.InboxPrefix(key) + ".probe"), subscribeProbe(protocol.NoticeSubscribe(key))}
+	forbidden := append(forbiddenOperations(probes, key, probes.member.key),
+		subscribeProbe(protocol.RoomSubscribe(probes.room)), publishProbe(protocol.RoomSubject(probes.room, key, "probe")))
+	return c.tryPermissions(ctx, nc, allowed, forbidden)
 }
 
 // checkMember connects to a node as the test user who belongs to doctor's test room, and checks that user's permissions. It
@@ -534,12 +554,14 @@ func (c *checker) checkCrossNodeDelivery(ctx context.Context, probes *probeSet, 
 		}
 		subsByNode[name] = sub
 	}
+
 	// Give each node's connection a random token, which identifies its messages. So sendersByToken has one entry per
 	// node.
 	sendersByToken := map[string]*nats.Conn{}
 	for _, nc := range memberConns {
-		// A new inbox is "PREFIX.RANDOM". Cut off the prefix and the dot, and use the rest as the token.
-		sendersByToken[nc.NewInbox()[len(protocol.InboxPrefix(probes.member.key))+1:]] = nc
+		// A new inbox is "PREFIX.RANDOM".
+		token := strings.TrimPrefix(nc.NewInbox(), protocol.InboxPrefix(probes.member.key)+".")
+		sendersByToken[token] = nc
 	}
 
 	// Publish on each node, with its token at the end of the subject. Repeat that until the end, because a new
@@ -547,48 +569,58 @@ func (c *checker) checkCrossNodeDelivery(ctx context.Context, probes *probeSet, 
 	stop := make(chan struct{})
 	var receiving, publishing sync.WaitGroup
 	for token, nc := range sendersByToken {
-		publishing.Go(func() {
-			tick := time.NewTicker(100 * time.Millisecond)
-			defer tick.Stop()
-			for {
-				_ = nc.Publish(protocol.RoomSubject(probes.room, probes.member.key, token), []byte("doctor"))
-				select {
-				case <-stop:
-					return
-				case <-tick.C:
-				}
-			}
-		})
+		subject := protocol.RoomSubject(probes.room, probes.member.key, token)
+		publishing.Go(func() { publishUntil(stop, nc, subject) })
 	}
 
-	// On each node, receive until every token has been seen, or time runs out.
 	for name, sub := range subsByNode {
 		receiving.Go(func() {
-			missing := len(sendersByToken)
-			seen := map[string]bool{}
-			for missing > 0 {
-				m, err := sub.NextMsgWithContext(ctx)
-				if err != nil {
-					c.addError(diag.Critical, name, "room.across", "unibusctl cluster status", deliveryError(len(seen), len(sendersByToken), err))
-					return
-				}
-				token := m.Subject[strings.LastIndexByte(m.Subject, '.')+1:]
-				if sendersByToken[token] != nil && !seen[token] {
-					seen[token] = true
-					missing--
-				}
+			received, err := receiveFromAll(ctx, sub, sendersByToken)
+			switch {
+			case err != nil:
+				c.addError(diag.Critical, name, "room.across", "unibusctl cluster status", deliveryError(received, len(sendersByToken), err))
+			case received < len(c.nodes):
+				c.addCheck(diag.OK, name, "room.across", "", "received the messages of %d of %d nodes; the rest were not tried", received, len(c.nodes))
+			default:
+				c.addCheck(diag.OK, name, "room.across", "", "received the messages of all %d nodes", received)
 			}
-			if len(sendersByToken) < len(c.nodes) {
-				c.addCheck(diag.OK, name, "room.across", "", "received the messages of %d of %d nodes; the rest were not tried", len(sendersByToken), len(c.nodes))
-				return
-			}
-			c.addCheck(diag.OK, name, "room.across", "", "received the messages of all %d nodes", len(sendersByToken))
 		})
 	}
 
 	receiving.Wait()
 	close(stop)
 	publishing.Wait()
+}
+
+// publishUntil publishes a test message on subject ten times a second, until stop is closed.
+func publishUntil(stop <-chan struct{}, nc *nats.Conn, subject string) {
+	tick := time.NewTicker(100 * time.Millisecond)
+	defer tick.Stop()
+	for {
+		_ = nc.Publish(subject, []byte("doctor"))
+		select {
+		case <-stop:
+			return
+		case <-tick.C:
+		}
+	}
+}
+
+// receiveFromAll reads sub until it has seen each sender's token at the end of a subject, or ctx ends. It returns how
+// many of the senders it has heard.
+func receiveFromAll(ctx context.Context, sub *nats.Subscription, sendersByToken map[string]*nats.Conn) (int, error) {
+	seen := map[string]bool{}
+	for len(seen) < len(sendersByToken) {
+		m, err := sub.NextMsgWithContext(ctx)
+		if err != nil {
+			return len(seen), err
+		}
+		token := m.Subject[strings.LastIndexByte(m.Subject, '.')+1:]
+		if sendersByToken[token] != nil {
+			seen[token] = true
+		}
+	}
+	return len(seen), nil
 }
 
 // deliveryError explains why a connection has received the messages of too few nodes. Its own message needs no route,

@@ -213,10 +213,12 @@ func (p *inventoryParser) finishAccounts() error {
 
 	// Use the computed totals, unless the file has a line that sets them.
 	diskGB, memoryMB := AccountsSpace(p.inv.Accounts)
-	if p.inv.SetsAccountsDisk = p.lineOfKey[AccountsDiskKey] > 0; !p.inv.SetsAccountsDisk {
+	p.inv.SetsAccountsDisk = p.lineOfKey[AccountsDiskKey] > 0
+	if !p.inv.SetsAccountsDisk {
 		p.inv.AccountsDiskGB = diskGB
 	}
-	if p.inv.SetsAccountsMemory = p.lineOfKey[AccountsMemoryKey] > 0; !p.inv.SetsAccountsMemory {
+	p.inv.SetsAccountsMemory = p.lineOfKey[AccountsMemoryKey] > 0
+	if !p.inv.SetsAccountsMemory {
 		p.inv.AccountsMemoryMB = max(memoryMB, defaultAccountsMemoryMB)
 	}
 

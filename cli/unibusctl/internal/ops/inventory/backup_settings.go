@@ -99,12 +99,14 @@ func (p *inventoryParser) backupSetters() map[string]func(string) error {
 			b.Place, err = offsite.Parse(text)
 			return err
 		},
-		backupSecretsKey: func(list string) (err error) {
+		backupSecretsKey: func(list string) error {
 			b.Secrets = splitSet(list)
 			for _, name := range b.Secrets {
-				err = cmp.Or(err, CheckBackupSecretName(name))
+				if err := CheckBackupSecretName(name); err != nil {
+					return err
+				}
 			}
-			return err
+			return nil
 		},
 	}
 }

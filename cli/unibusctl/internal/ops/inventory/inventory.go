@@ -554,7 +554,8 @@ func (n *Node) setField(key, value string) error {
 			}
 		}
 	case key == "ssh":
-		if _, host, hasUser := strings.CutLast(value, "@"); !sshPattern.MatchString(value) || (hasUser && IsPlaceholder(host)) {
+		_, host, hasUser := strings.CutLast(value, "@")
+		if !sshPattern.MatchString(value) || (hasUser && IsPlaceholder(host)) {
 			return fmt.Errorf("ssh=%s is not [USER@]HOST", value)
 		}
 	default:

@@ -1,7 +1,6 @@
 package inventory
 
 import (
-	"cmp"
 	"maps"
 	"regexp"
 	"slices"
@@ -18,10 +17,7 @@ var shareKeyPattern = regexp.MustCompile(`^SHARE_([1-9][0-9]{0,8})$`)
 func (p *inventoryParser) finishShares() error {
 	for _, number := range slices.Sorted(maps.Keys(p.shareRows)) {
 		row := p.shareRows[number]
-		s, err := bus.ParseShare(row.value)
-		if err == nil {
-			err = cmp.Or(shareset.ValidateAmong(s, p.inv.Shares, p.inv.AccountNames()), CheckLeafShares(p.inv.LeafAccounts(), []bus.AppShare{s}))
-		}
+		s, err := p.inv.parseNewShare(row.value)
 		if err != nil {
 			return p.errorf(row.line, "%s: %w", row.key, err)
 		}
@@ -30,6 +26,18 @@ func (p *inventoryParser) finishShares() error {
 	// Sort, so that the order of the lines doesn't affect the generated configuration.
 	slices.SortFunc(p.inv.Shares, bus.AppShare.Compare)
 	return nil
+}
+
+// parseNewShare parses a share, and checks that it fits the accounts and shares that inv has so far.
+func (inv *Inventory) parseNewShare(text string) (bus.AppShare, error) {
+	s, err := bus.ParseShare(text)
+	if err != nil {
+		return s, err
+	}
+	if err := shareset.ValidateAmong(s, inv.Shares, inv.AccountNames()); err != nil {
+		return s, err
+	}
+	return s, CheckLeafShares(inv.LeafAccounts(), []bus.AppShare{s})
 }
 
 // SharesNotIn returns the elements of shares that are not in others.

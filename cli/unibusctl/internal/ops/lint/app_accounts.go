@@ -171,7 +171,8 @@ func (l *linter) checkAppTotals(accounts sys.AppAccounts) {
 	}
 
 	const connectionsPath = "max_connections"
-	if serverConnections := l.numberOrDefault(connectionsPath, defaultMaxConnections); serverConnections > 0 && connections > maxConnectionsFraction*serverConnections {
+	serverConnections := l.numberOrDefault(connectionsPath, defaultMaxConnections)
+	if serverConnections > 0 && connections > maxConnectionsFraction*serverConnections {
 		l.addCritical(l.settingPos(connectionsPath),
 			fmt.Sprintf("the application accounts may open %.0f connections, and a server takes %.0f: they could lock out the rooms and the services",
 				connections, serverConnections),

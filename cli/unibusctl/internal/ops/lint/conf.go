@@ -252,9 +252,27 @@ func (c *confFile) parseFile(path string, includePos confPos, includeStack []str
 		}
 	}
 
-	// Scan the tokens. In "port: 4222" or "tls {", the word before a value or bracket is its key, so lastWord keeps the
-	// latest word.
 	text := string(data)
+	unclosed, err := c.scan(path, text, includeStack, outerBlock)
+	if err != nil {
+		return nil, err
+	}
+
+	// Let the caller prepare for parsing this text, for example by defining the variables that it uses.
+	if c.beforeParse != nil {
+		c.beforeParse(text)
+	}
+	tree, err := conf.ParseFileWithChecks(path)
+	if err != nil {
+		return nil, locateParseError(err, path, unclosed)
+	}
+	return tree, nil
+}
+
+// scan goes through the tokens of the file at path, and records in c what nats-server's parser doesn't tell. It parses
+// the included files as it meets them. It returns the blocks and quotes that are still open at the end of text.
+func (c *confFile) scan(path, text string, includeStack []string, outerBlock *confBlock) (unclosed []*confBlock, err error) {
+	// In "port: 4222" or "tls {", the word before a value or bracket is its key, so lastWord keeps the latest word.
 	openBlocks := []*confBlock{outerBlock}
 	lastWord := confKey{}
 	earlierWords := map[string]bool{} // these include the names of all variables defined so far
@@ -301,7 +319,7 @@ func (c *confFile) parseFile(path string, includePos confPos, includeStack []str
 			}
 
 			// Treat an unterminated quote as an open block, so that a parse error points to it.
-			if quote := word[:1]; strings.Contains(`"'`, quote) && (len(word) == 1 || !strings.HasSuffix(word, quote)) {
+			if isUnterminatedQuote(word) {
 				openBlocks = append(openBlocks, &confBlock{pos, map[string]confPos{}})
 			}
 			lastWord = confKey{pos, strings.Trim(word, `"'`)}
@@ -310,16 +328,13 @@ func (c *confFile) parseFile(path string, includePos confPos, includeStack []str
 		}
 		lastWord = confKey{pos: pos} // after a bracket or include, no key is waiting for a value
 	}
+	return openBlocks[1:], nil
+}
 
-	// Let the caller prepare for parsing this text, for example by defining the variables that it uses.
-	if c.beforeParse != nil {
-		c.beforeParse(text)
-	}
-	tree, err := conf.ParseFileWithChecks(path)
-	if err != nil {
-		return nil, locateParseError(err, path, openBlocks[1:])
-	}
-	return tree, nil
+func isUnterminatedQuote(word string) bool {
+	quote := word[:1]
+	isQuoted := quote == `"` || quote == "'"
+	return isQuoted && !strings.HasSuffix(word[1:], quote)
 }
 
 // missingIncludeError describes an include directive at includePos that names path, a file that doesn't exist.

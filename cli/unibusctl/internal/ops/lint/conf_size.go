@@ -30,7 +30,8 @@ func ReadLimited(path string) ([]byte, error) {
 // maxConfSize.
 func (c *confFile) readWithinTotalLimit(path string) ([]byte, error) {
 	data, err := ReadLimited(path)
-	if c.size += len(data); c.size > maxConfSize {
+	c.size += len(data)
+	if c.size > maxConfSize {
 		return nil, errTooLarge
 	}
 	return data, err

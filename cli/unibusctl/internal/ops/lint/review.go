@@ -65,7 +65,8 @@ func Review(ctx context.Context, c Change) (v Verdict) {
 	// Downgrade the known findings before nats-server runs, or they would hide its errors as duplicates. A file that
 	// can't be parsed remains critical wherever nats-server would reject it too.
 	for i, f := range next.findings {
-		if f.Severity == diag.Critical && next.isAboutSettings(f) && hasCritical(loaded, f) && (next.conf != nil || c.SkipsServer) {
+		isKnown := f.Severity == diag.Critical && next.isAboutSettings(f) && hasCritical(loaded, f)
+		if isKnown && (next.conf != nil || c.SkipsServer) {
 			next.findings[i] = tolerated(f)
 		}
 	}
@@ -73,13 +74,7 @@ func Review(ctx context.Context, c Change) (v Verdict) {
 		next.validateWithServer(ctx, c.Server)
 	}
 
-	// nats-server -t also fails on an outdated syntax that the server itself accepts.
-	for i, f := range next.findings {
-		isOutdatedSyntax := f.Severity == diag.Critical && strings.Contains(f.Problem, "invalid use of field")
-		if isOutdatedSyntax && loaded.conf != nil && hasLineOf(f, loaded.path(next.nameOf(f))) {
-			next.findings[i] = tolerated(f)
-		}
-	}
+	next.tolerateOutdatedSyntax(loaded)
 
 	next.findings.Sort()
 	for _, f := range next.findings {
@@ -102,6 +97,17 @@ func Review(ctx context.Context, c Change) (v Verdict) {
 			moved.text+", including revocations. See unibusctl help change")
 	}
 	return v
+}
+
+// tolerateOutdatedSyntax downgrades the findings about an outdated syntax in lines that the loaded configuration has
+// too. nats-server -t fails on such a syntax, although the server itself accepts it.
+func (l *linter) tolerateOutdatedSyntax(loaded *linter) {
+	for i, f := range l.findings {
+		isOutdatedSyntax := f.Severity == diag.Critical && strings.Contains(f.Problem, "invalid use of field")
+		if isOutdatedSyntax && loaded.conf != nil && hasLineOf(f, loaded.path(l.nameOf(f))) {
+			l.findings[i] = tolerated(f)
+		}
+	}
 }
 
 // tolerated turns a critical finding into a warning.

@@ -647,33 +647,42 @@ func (l *linter) checkValues() {
 			block.oldPos.file, block.oldPos.line), "make one block of both")
 	}
 
-	l.conf.root.walk("", func(key string, v *confValue) {
-		switch {
-		case v.kind == confMap || v.kind == confArray: // walk visits the contents separately
-		case v.kind == confNumber && durationKeyPattern.MatchString(key) && unquotedMinutesPattern.MatchString(v.text):
-			if l.hasCriticalAt(v.pos) {
-				return // checkSettings has already reported this value
-			}
-			l.addCritical(v.pos, fmt.Sprintf("%s: %s is a number of millions to nats-server, not minutes", key, v.text),
-				fmt.Sprintf("quote it: %s: %q", key, strings.ToLower(v.text)))
-		case urlVariablePattern.MatchString(v.text):
-			l.addCritical(v.pos, "a $VARIABLE inside a URL stays as it is written: nats-server would send it as the password",
-				"write the password itself, in conf.d/secrets.conf; "+hintRenderAgain)
-		case urlPasswordPattern.MatchString(v.text) && v.pos.file != l.path(nodeconf.SecretsConf):
-			l.addCritical(v.pos, "a password is outside of conf.d/secrets.conf, the only file that others cannot read",
-				"move the URL to conf.d/secrets.conf; "+hintRenderAgain)
-		case isSeed(v.text):
-			l.addCritical(v.pos, key+" holds a secret seed, where a public key belongs: whoever read this file has it",
-				"make new keys (unibusctl config init), and render again")
-		case isShareText(key): // the subject of a share between accounts may look like a placeholder; checkSharing checks it
-		case inventory.IsPlaceholder(v.text) || strings.Contains(mappingFunctionPattern.ReplaceAllString(v.text, ""), "{{"): // a subject mapping function also uses "{{", and is not a placeholder
-			l.addCritical(v.pos, fmt.Sprintf("%s is still the placeholder %s", key, wording.Quote(v.text)), "write the real value")
-		}
+	l.conf.root.walk("", l.checkValue)
+}
 
-		if urlPasswordPattern.MatchString(v.text) || passwordKeyPattern.MatchString(key) {
-			l.checkPasswordFileMode(v.pos)
+// checkValue checks the value v of the setting key for mistakes that are possible in any setting.
+func (l *linter) checkValue(key string, v *confValue) {
+	switch {
+	case v.kind == confMap || v.kind == confArray: // walk visits the contents separately
+	case v.kind == confNumber && durationKeyPattern.MatchString(key) && unquotedMinutesPattern.MatchString(v.text):
+		if l.hasCriticalAt(v.pos) {
+			return // checkSettings has already reported this value
 		}
-	})
+		l.addCritical(v.pos, fmt.Sprintf("%s: %s is a number of millions to nats-server, not minutes", key, v.text),
+			fmt.Sprintf("quote it: %s: %q", key, strings.ToLower(v.text)))
+	case urlVariablePattern.MatchString(v.text):
+		l.addCritical(v.pos, "a $VARIABLE inside a URL stays as it is written: nats-server would send it as the password",
+			"write the password itself, in conf.d/secrets.conf; "+hintRenderAgain)
+	case urlPasswordPattern.MatchString(v.text) && v.pos.file != l.path(nodeconf.SecretsConf):
+		l.addCritical(v.pos, "a password is outside of conf.d/secrets.conf, the only file that others cannot read",
+			"move the URL to conf.d/secrets.conf; "+hintRenderAgain)
+	case isSeed(v.text):
+		l.addCritical(v.pos, key+" holds a secret seed, where a public key belongs: whoever read this file has it",
+			"make new keys (unibusctl config init), and render again")
+	case isShareText(key): // the subject of a share between accounts may look like a placeholder; checkSharing checks it
+	case isPlaceholderValue(v.text):
+		l.addCritical(v.pos, fmt.Sprintf("%s is still the placeholder %s", key, wording.Quote(v.text)), "write the real value")
+	}
+
+	if urlPasswordPattern.MatchString(v.text) || passwordKeyPattern.MatchString(key) {
+		l.checkPasswordFileMode(v.pos)
+	}
+}
+
+// isPlaceholderValue reports whether text still has to be replaced with a real value. A subject mapping function also
+// uses "{{", and is not a placeholder.
+func isPlaceholderValue(text string) bool {
+	return inventory.IsPlaceholder(text) || strings.Contains(mappingFunctionPattern.ReplaceAllString(text, ""), "{{")
 }
 
 func isSeed(text string) bool {

@@ -39,8 +39,8 @@ type Secret struct {
 // and the nodes get its hash through the inventory. mode says whether to keep, add to or replace the existing secrets.
 // If the inventory change is rejected, d keeps its previous secret.
 func (d Dir) ApplySecret(ctx context.Context, cluster inventoryedit.Cluster, mode SecretChange, rand io.Reader) (Secret, error) {
-	// Step 1: choose the secret, save a new one in a pending file, and apply its hash. Change calls the function to
-	// edit the inventory, and then updates the nodes. The function sets the two variables for step 2.
+	// Choose the secret, save a new one in a pending file, and apply its hash. Change calls the function to edit the
+	// inventory, and then updates the nodes.
 	var secret Secret
 	var inventoryPath string
 	applyErr := cluster.Change(ctx, func(draft *inventoryedit.Draft) (err error) {
@@ -59,21 +59,26 @@ func (d Dir) ApplySecret(ctx context.Context, cluster inventoryedit.Cluster, mod
 		return draft.File.Set(inventory.MetricsHashesKey, strings.Join(secret.Hashes, ","))
 	})
 
-	if !secret.IsNew { // no file is pending, so there is no step 2
+	if !secret.IsNew { // no file is pending
 		return secret, applyErr
 	}
 
-	// Step 2: keep or discard the pending secret, even if applyErr is set. If its hash has reached the inventory, some
-	// nodes may already require it, although another one was down.
+	// Settle the pending secret even if applyErr is set. If its hash has reached the inventory, some nodes may already
+	// require it, although another one was down.
+	settleErr := d.settlePendingSecret(secret, inventoryPath)
+	return secret, cmp.Or(applyErr, settleErr)
+}
+
+// settlePendingSecret makes the pending secret the current one if the inventory lists its hash, and discards it if not.
+func (d Dir) settlePendingSecret(secret Secret, inventoryPath string) error {
 	inv, err := inventory.Read(inventoryPath)
-	switch {
-	case err != nil: // the outcome is unknown, so leave the staged secret for the next run
-	case slices.Contains(inv.MetricsHashes, scrape.Hash(secret.Value)):
-		err = d.commitSecret(secret)
-	default:
-		err = os.Remove(d.Path(pendingSecretFile)) // the hash wasn't saved, so discard the staged secret
+	if err != nil {
+		return err // the outcome is unknown, so leave the pending secret for the next run
 	}
-	return secret, cmp.Or(applyErr, err)
+	if slices.Contains(inv.MetricsHashes, scrape.Hash(secret.Value)) {
+		return d.commitSecret(secret)
+	}
+	return os.Remove(d.Path(pendingSecretFile))
 }
 
 // chooseSecret decides which secret Prometheus should use, and which hashes the inventory should list. hashes are those

@@ -121,20 +121,8 @@ type Recovered struct {
 // During a rotation, a secret such as route.pass has a companion file, route-next.pass or route-old.pass. rotating
 // lists the secrets that were taken from the node in the middle of a rotation.
 func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (results []Recovered, rotating []string, err error) {
-	// Check that the node has every secret that a node should have.
-	for _, k := range Keys() {
-		seed := n[k.File()]
-		if seed == nil && k.Name == GatewayKey { // releases before storage format level 8 don't install this key
-			continue
-		}
-		if _, err := k.Public(seed); k.OnNode && err != nil {
-			return nil, nil, bus.E(bus.NotFound, "cannot recover the keys: the node has no valid %s", k.File()).WithHint("recover the keys from " +
-				"another node with --node")
-		}
-	}
-	if n[routePasswordFile] == nil {
-		return nil, nil, bus.E(bus.NotFound, "cannot recover the keys: the node has no route password").WithHint("recover the password from " +
-			"another node with --node")
+	if err := n.checkComplete(); err != nil {
+		return nil, nil, err
 	}
 
 	// notInDir names the node's secrets whose values dir doesn't have. If dir has a file for one of them anyway, that
@@ -161,24 +149,13 @@ func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (results 
 	for _, s := range Secrets() {
 		result := Recovered{s.Name, "kept"}
 		path := filepath.Join(dir, s.file)
-		oldFile := pki.GenerationPath(s.file, "old")
 		switch nodeValue := n[s.file]; {
 		case slices.Contains(notInDir, s.Name):
-			// Take the node's value. The local companion files belong to the replaced value, so remove them, and copy
-			// the node's "old" file if there is one.
 			result.State = "taken"
-			for _, file := range []string{pki.GenerationPath(s.file, "next"), oldFile} {
-				if err := os.Remove(filepath.Join(dir, file)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-					return nil, nil, fmt.Errorf("cannot remove an unused secret: %w", err)
-				}
-			}
-			if oldValue := n[oldFile]; oldValue != nil {
+			if n[pki.GenerationPath(s.file, "old")] != nil {
 				rotating = append(rotating, s.Name)
-				err = localfile.Replace(filepath.Join(dir, oldFile), oldValue, 0o600)
 			}
-			if err == nil {
-				err = localfile.Replace(path, nodeValue, 0o600)
-			}
+			err = n.replaceLocal(dir, s.file)
 		case !localfile.Exists(path) && nodeValue != nil:
 			// Only the gateway key gets here. Older directories have no file for it, and derive it from other keys.
 			// Those keys may be replaced in this loop, so save the gateway key in its own file.
@@ -195,4 +172,41 @@ func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (results 
 		results = append(results, result)
 	}
 	return results, rotating, Check(dir)
+}
+
+// checkComplete returns an error if n lacks a secret that every node should have.
+func (n NodeSecrets) checkComplete() error {
+	for _, k := range Keys() {
+		seed := n[k.File()]
+		if seed == nil && k.Name == GatewayKey { // releases before storage format level 8 don't install this key
+			continue
+		}
+		if _, err := k.Public(seed); k.OnNode && err != nil {
+			return bus.E(bus.NotFound, "cannot recover the keys: the node has no valid %s", k.File()).WithHint("recover the keys from " +
+				"another node with --node")
+		}
+	}
+	if n[routePasswordFile] == nil {
+		return bus.E(bus.NotFound, "cannot recover the keys: the node has no route password").WithHint("recover the password from " +
+			"another node with --node")
+	}
+	return nil
+}
+
+// replaceLocal overwrites the named secret file in dir with the node's. The local companion files belong to the
+// replaced value, so it removes them, and copies the node's "old" file if there is one.
+func (n NodeSecrets) replaceLocal(dir, file string) error {
+	oldFile := pki.GenerationPath(file, "old")
+	for _, companion := range []string{pki.GenerationPath(file, "next"), oldFile} {
+		if err := os.Remove(filepath.Join(dir, companion)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("cannot remove an unused secret: %w", err)
+		}
+	}
+
+	if oldValue := n[oldFile]; oldValue != nil {
+		if err := localfile.Replace(filepath.Join(dir, oldFile), oldValue, 0o600); err != nil {
+			return err
+		}
+	}
+	return localfile.Replace(filepath.Join(dir, file), n[file], 0o600)
 }

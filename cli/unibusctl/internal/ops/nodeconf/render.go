@@ -83,34 +83,20 @@ func (node Node) Files() ([]remote.File, error) {
 			WithHint("unibusctl cluster rollout finish")
 	}
 
-	for _, p := range []*string{&node.Etc, &node.State} {
-		if *p, err = ConfigPath(*p); err != nil {
-			return nil, err
-		}
+	if node.Etc, err = ConfigPath(node.Etc); err != nil {
+		return nil, err
+	}
+	if node.State, err = ConfigPath(node.State); err != nil {
+		return nil, err
 	}
 
 	clusterSecrets, err := readSecrets(node.Secrets)
 	if err != nil {
 		return nil, err
 	}
-	config := newNodeConfig(inv, n, clusterSecrets, node.Etc, node.State)
-	config.ShowsLists = node.ShowsLists
-	if node.HasOwnRoute {
-		config.OwnRoute = ownRouteAddress(config.RouteListen)
-	}
-	if node.ListenHost != "" {
-		config.Listen = hostPort(node.ListenHost, n.Ports.NATS)
-		config.LeafListen = hostPort(node.ListenHost, n.Ports.LeafPort())
-		config.APIListen = hostPort(node.ListenHost, n.Ports.API)
-	}
-
-	common, err := userfile.ReadText(filepath.Join(filepath.Dir(inv.Path), CommonFile))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, bus.E(bus.Invalid, "cannot read the nats-server settings shared by all nodes: %w", err)
-	}
-	config.Common = strings.TrimSpace(string(common))
-	if node.Common != nil {
-		config.Common = *node.Common
+	config, err := node.templateData(n, clusterSecrets)
+	if err != nil {
+		return nil, err
 	}
 
 	files := renderTemplates(config)
@@ -126,6 +112,37 @@ func (node Node) Files() ([]remote.File, error) {
 	}
 	files = append(files, backupConfig...)
 
+	return append(files, seedFiles(clusterSecrets)...), nil
+}
+
+// templateData returns the data for the templates of n, which is the node's entry in the inventory. It applies the
+// node's options and the nats-server settings that all nodes share.
+func (node Node) templateData(n inventory.Node, clusterSecrets *secrets) (nodeConfig, error) {
+	inv := node.Inventory
+	config := newNodeConfig(inv, n, clusterSecrets, node.Etc, node.State)
+	config.ShowsLists = node.ShowsLists
+	if node.HasOwnRoute {
+		config.OwnRoute = ownRouteAddress(config.RouteListen)
+	}
+	if node.ListenHost != "" {
+		config.Listen = hostPort(node.ListenHost, n.Ports.NATS)
+		config.LeafListen = hostPort(node.ListenHost, n.Ports.LeafPort())
+		config.APIListen = hostPort(node.ListenHost, n.Ports.API)
+	}
+
+	common, err := userfile.ReadText(filepath.Join(filepath.Dir(inv.Path), CommonFile))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nodeConfig{}, bus.E(bus.Invalid, "cannot read the nats-server settings shared by all nodes: %w", err)
+	}
+	config.Common = strings.TrimSpace(string(common))
+	if node.Common != nil {
+		config.Common = *node.Common
+	}
+	return config, nil
+}
+
+// seedFiles returns the files of the nkey seeds that belong on every node.
+func seedFiles(clusterSecrets *secrets) (files []remote.File) {
 	for _, k := range Keys() {
 		if k.OnNode {
 			files = append(files, remote.File{Name: "creds/" + k.File(), Mode: 0o600, Data: clusterSecrets.seeds[k.Name]})
@@ -134,7 +151,7 @@ func (node Node) Files() ([]remote.File, error) {
 			files = append(files, remote.File{Name: "creds/" + k.NextFile(), Mode: 0o600, Data: clusterSecrets.alternateSeeds[k.Name]})
 		}
 	}
-	return files, nil
+	return files
 }
 
 // ConfigPath makes a path absolute, because a server may start in any directory. It rejects characters that

@@ -214,7 +214,8 @@ func NodeNames(n inventory.Node, role LeafRole) []string {
 	}
 
 	for _, name := range candidates {
-		if name = CanonicalName(name); name != "" && !slices.Contains(names, name) {
+		name = CanonicalName(name)
+		if name != "" && !slices.Contains(names, name) {
 			names = append(names, name)
 		}
 	}

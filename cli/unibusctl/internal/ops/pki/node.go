@@ -33,11 +33,7 @@ func (d Dir) NodeFiles(inventory, node string) ([]remote.File, error) {
 
 	dir := d.Node(node)
 	for _, role := range LeafRoles() {
-		certificate, err := userfile.ReadText(dir.Cert(role))
-		var key []byte
-		if err == nil {
-			key, err = userfile.ReadSecret(dir.Key(role))
-		}
+		certificate, key, err := readLeafFiles(dir.Cert(role), dir.Key(role))
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil, bus.E(bus.NotFound, "node %s is missing the certificate %s or its private key", node, dir.Cert(role)).
 				WithHint("unibusctl pki issue --dir %s --inventory %s --node %s", d, inventory, node)
@@ -50,6 +46,15 @@ func (d Dir) NodeFiles(inventory, node string) ([]remote.File, error) {
 			remote.File{Name: leafKeyFile(role), Mode: 0o600, Data: key})
 	}
 	return files, nil
+}
+
+func readLeafFiles(certPath, keyPath string) (certificate, key []byte, err error) {
+	certificate, err = userfile.ReadText(certPath)
+	if err != nil {
+		return nil, nil, err
+	}
+	key, err = userfile.ReadSecret(keyPath)
+	return certificate, key, err
 }
 
 // Ensure issues node n's certificates if they are missing. It replaces all of them if any is invalid, doesn't match the
@@ -137,10 +142,10 @@ func copyLeaf(from, to LeafDir, role LeafRole) error {
 
 func copyFile(from, to string, mode fs.FileMode) error {
 	data, err := userfile.ReadText(from)
-	if err == nil {
-		err = os.MkdirAll(filepath.Dir(to), 0o700)
-	}
 	if err != nil {
+		return fmt.Errorf("cannot copy a certificate: %w", err)
+	}
+	if err := os.MkdirAll(filepath.Dir(to), 0o700); err != nil {
 		return fmt.Errorf("cannot copy a certificate: %w", err)
 	}
 	return localfile.Replace(to, data, mode)

@@ -212,12 +212,13 @@ func CheckTrustOverlap(role CA, bundle []*x509.Certificate, signer *x509.Certifi
 // Files returns the names of the files that a stage of the CA rotation would change on a node. The stages are trust
 // (add the new CA), issue (replace the certificates) and retire (remove the old CA).
 func (r Rotation) Files(stageToRun string, node *State) []string {
-	switch {
-	// Trust and retire each change only the CA file. Trust has work to do if no rotation has begun, and retire if issue
-	// was the last stage.
-	case stageToRun == StageTrust && r.lastStage == "", stageToRun == StageRetire && r.lastStage == StageIssue:
+	// Trust and retire each change only the CA file.
+	mustAddCA := stageToRun == StageTrust && r.lastStage == "" // no rotation has begun
+	mustRemoveCA := stageToRun == StageRetire && r.lastStage == StageIssue
+	if mustAddCA || mustRemoveCA {
 		return []string{caFile(r.Role)}
-	case stageToRun != StageIssue: // trust or retire, with nothing to do
+	}
+	if stageToRun != StageIssue { // trust or retire, with nothing to do
 		return nil
 	}
 
@@ -264,9 +265,13 @@ func (d Dir) ApplyStage(issuer Issuer, nodes []inventory.Node, rotation Rotation
 		return d.IssueAll(issuer, nodes, signers, func(n inventory.Node, role LeafRole, cert *x509.Certificate) bool {
 			return role.authority() == rotation.Role && rotation.isFromOldCA(cert)
 		})
+	default:
+		return d.retireOldCA(rotation)
 	}
+}
 
-	// The retire stage.
+// retireOldCA performs the last stage of a CA rotation: it removes the old CA's certificate and key.
+func (d Dir) retireOldCA(rotation Rotation) error {
 	if rotation.lastStage == StageIssue { // the certificate file still has both CAs
 		if err := localfile.Replace(d.CACert(rotation.Role), encodeCerts(rotation.next), 0o644); err != nil {
 			return err

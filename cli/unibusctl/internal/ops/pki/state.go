@@ -117,8 +117,9 @@ func (s *State) CertStatuses(dir Dir, now time.Time) []CertStatus {
 
 		// Problems with the CA file as a whole go on its last row.
 		last := &rows[len(rows)-1]
-		if inPKIDir, err := ReadCerts(dir.CACert(role)); dir != "" && err == nil &&
-			!slices.EqualFunc(inPKIDir, s.trustedCAs[role], (*x509.Certificate).Equal) {
+		inPKIDir, err := ReadCerts(dir.CACert(role))
+		canCompare := dir != "" && err == nil
+		if canCompare && !slices.EqualFunc(inPKIDir, s.trustedCAs[role], (*x509.Certificate).Equal) {
 			last.addProblem(diag.Warning, fmt.Sprintf("is not %s", dir.CACert(role)))
 		}
 		if wasProbed && role == ClusterCA && !sameSubjects(s.acceptedCASubjects, s.trustedCAs[ClusterCA]) {
@@ -134,7 +135,9 @@ func (s *State) CertStatuses(dir Dir, now time.Time) []CertStatus {
 		}
 
 		row := newCertStatus(source(leafFile(role)), cert, now)
-		if inPKIDir, err := ReadCert(dir.Node(s.Node).Cert(role)); dir != "" && err == nil && !inPKIDir.Equal(cert) {
+		inPKIDir, err := ReadCert(dir.Node(s.Node).Cert(role))
+		canCompare := dir != "" && err == nil
+		if canCompare && !inPKIDir.Equal(cert) {
 			row.addProblem(diag.Warning, fmt.Sprintf("is not %s", dir.Node(s.Node).Cert(role)))
 		}
 		if wasProbed && !cert.Equal(s.servedCerts[role]) {

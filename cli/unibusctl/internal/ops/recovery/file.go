@@ -121,15 +121,19 @@ func Read(path string, identities []age.Identity) (*File, error) {
 			WithHint("enter the passphrase that the file was created with, " +
 				"or pass a key that it was encrypted to with --age-identity FILE")
 	}
-
-	var f *File
-	if err == nil {
-		f, err = parseArchive(decrypted)
-	}
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "%s is damaged, or is not a recovery file: %w", path, err).WithHint("use another copy")
+		return nil, damagedFileError(path, err)
+	}
+
+	f, err := parseArchive(decrypted)
+	if err != nil {
+		return nil, damagedFileError(path, err)
 	}
 	return f, nil
+}
+
+func damagedFileError(path string, cause error) error {
+	return bus.E(bus.Invalid, "%s is damaged, or is not a recovery file: %w", path, cause).WithHint("use another copy")
 }
 
 // readEncrypted returns the binary age data of the recovery file at path, which may be stored as text or in binary.

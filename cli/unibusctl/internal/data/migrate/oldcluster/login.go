@@ -120,7 +120,8 @@ func readContext(dir, name string) (s settings, err error) {
 // servers parses the login's comma-separated server URLs. It returns nil if any of them is invalid.
 func (l Login) servers() (servers []*url.URL) {
 	for text := range strings.SplitSeq(l.settings.URL, ",") {
-		if text = strings.TrimSpace(text); !strings.Contains(text, "://") {
+		text = strings.TrimSpace(text)
+		if !strings.Contains(text, "://") {
 			// An entry without a scheme that has an "@" and follows another entry is probably the rest of a password
 			// with an unescaped comma.
 			if len(servers) > 0 && strings.Contains(text, "@") {

@@ -97,7 +97,8 @@ func (r *reader) accountLimit(limit applimit.Limit, v value) int64 {
 // them.
 func (r *reader) readAccountJetStream(account *Account, v value) {
 	// A block always turns JetStream on, and a plain value says whether it is on. Only a block has more to read.
-	if account.HasJetStream = v.isBlock() || r.isEnabled(v); !v.isBlock() {
+	account.HasJetStream = v.isBlock() || r.isEnabled(v)
+	if !v.isBlock() {
 		return
 	}
 

@@ -81,7 +81,8 @@ func (r *reader) flagUnknownKeysIn(v value, path, account string) {
 		fields, isBlock := block.raw.(map[string]any)
 
 		// Guard against a huge configuration by limiting the total number of values that are searched.
-		if r.nestedValueCount += 1 + len(fields); r.nestedValueCount > maxNestedValues {
+		r.nestedValueCount += 1 + len(fields)
+		if r.nestedValueCount > maxNestedValues {
 			r.fail(v, "the server configuration is too large: its blocks have more than %d settings", maxNestedValues)
 			return
 		}

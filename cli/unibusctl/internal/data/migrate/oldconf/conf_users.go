@@ -87,7 +87,8 @@ func (r *reader) readUsers(list value, defaults *Permissions, account string) (u
 			case "pass", "password": // passwords are never kept
 			case "nkey":
 				user.Login = LoginNKey
-				if user.NKey = r.text(field); !nkeys.IsValidPublicUserKey(user.NKey) || nkeys.Algorithm(user.NKey) != nkeys.AlgEd25519 {
+				user.NKey = r.text(field)
+				if !nkeys.IsValidPublicUserKey(user.NKey) || nkeys.Algorithm(user.NKey) != nkeys.AlgEd25519 {
 					r.fail(field, "nkey must be the public key of a user, which begins with U and has 56 characters")
 				}
 			case "permission", "permissions", "authorization":
@@ -162,7 +163,8 @@ func (r *reader) readPermissions(v value, account string) (p Permissions) {
 func (r *reader) readPatterns(v value, account string) (p bus.SubjectPatterns) {
 	readAllow := func(list value) {
 		// In nats-server, an empty allow list allows everything. That is surprising, so the plan points it out.
-		if p.Allow = r.texts(list); len(p.Allow) == 0 {
+		p.Allow = r.texts(list)
+		if len(p.Allow) == 0 {
 			r.flagKnownSetting(list, "permissions.empty", account)
 		}
 	}
@@ -235,7 +237,8 @@ func (r *reader) finishConfUsers() {
 	hasAppAccounts := slices.ContainsFunc(r.Accounts, isAppAccount)
 	// The server accepts anonymous clients if it has no users at all. It also does if the only users are in the system
 	// account, and there is neither an authorization block nor a no_auth_user.
-	if onlySystemNeedsLogin := !hasAppAccounts && !r.hasAuthBlock && r.noAuthUser == ""; !hasUsers || onlySystemNeedsLogin {
+	onlySystemNeedsLogin := !hasAppAccounts && !r.hasAuthBlock && r.noAuthUser == ""
+	if !hasUsers || onlySystemNeedsLogin {
 		global := r.globalAccount(value{})
 		global.Users = append(global.Users, User{Login: LoginNone})
 	}

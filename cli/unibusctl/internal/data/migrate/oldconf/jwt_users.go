@@ -80,13 +80,22 @@ func (r *reader) readUserJWT(userJWT claims, operators []claims) {
 		user.RejectReason = "their account allows no bearer JWT"
 	}
 
-	// The user expires with whichever JWT expires first: the user's or the account's.
-	for _, expires := range []int64{userJWT.expiresAt, accountJWT.expiresAt} {
-		if expiry := time.Unix(expires, 0).UTC(); expires != 0 && (user.ExpiresAt == nil || expiry.Before(*user.ExpiresAt)) {
-			user.ExpiresAt = &expiry
+	user.ExpiresAt = firstExpiry(userJWT, accountJWT)
+	account.Users = append(account.Users, user)
+}
+
+// firstExpiry returns when the first of the JWTs expires, or nil if none does.
+func firstExpiry(jwts ...claims) (first *time.Time) {
+	for _, jwt := range jwts {
+		if jwt.expiresAt == 0 {
+			continue
+		}
+		expiry := time.Unix(jwt.expiresAt, 0).UTC()
+		if first == nil || expiry.Before(*first) {
+			first = &expiry
 		}
 	}
-	account.Users = append(account.Users, user)
+	return first
 }
 
 // readUserClaims reads permissions and login restrictions into u. v is a user's JWT, the template of a scoped signing

@@ -109,7 +109,8 @@ func (s Sides) compare(ctx context.Context, c *Comparison, isListedInUnibus bool
 	// stored by itself since then. They don't count as a difference.
 	if entry, ok := s.Ledger.find(p.unibus); ok {
 		p.record = &entry
-		if p.old = s.withoutServerWrites(ctx, entry.Old, p.old); p.old.State.LastSeq < c.Old.LastSeq {
+		p.old = s.withoutServerWrites(ctx, entry.Old, p.old)
+		if p.old.State.LastSeq < c.Old.LastSeq {
 			c.addNote("since the copy, the old server has stored %s of its own in it", wording.Pluralize(c.Old.LastSeq-p.old.State.LastSeq, "message"))
 		}
 	}

@@ -258,35 +258,9 @@ func (j *job) transfer(ctx context.Context) error {
 		j.waitForOrigins(ctx, j.run.Old, func(name string) bool { _, exists := j.originLastSeqs[name]; return exists })
 	}
 
-	// Take the old stream's current state as the basis for the copy.
-	old, err := fetchStream(ctx, j.run.Old, j.name())
-	if err != nil {
-		return j.run.wrapOldError(ctx, err)
-	}
-	j.old = old
-
-	// A final run's copy is final anyway. A rehearsal's copy can be reused later, unless the server itself keeps adding
-	// messages to the stream, from a mirror, source or schedule.
-	j.isReusableByFinalRun = j.run.Final || !old.Config.IsSelfDriven()
-	j.writer = j.newWriter(j.chooseSettingChanges())
-
-	// Work out where the stream's consumers and sources will resume. That may need reading the old stream, which uses a
-	// snapshot unless that has been ruled out.
-	oldReader, err := newReader(ctx, j.run.Old, old)
-	if err != nil {
-		return j.run.wrapOldError(ctx, err)
-	}
-	oldReader.avoidsSnapshot = oldReader.avoidsSnapshot || j.mustReadOneByOne
-	if err := j.planConsumerPositions(ctx, oldReader); err != nil {
-		return j.run.wrapOldError(ctx, err)
-	}
-	nc, err := j.run.New.Conn(ctx)
+	oldReader, err := j.prepareWriter(ctx)
 	if err != nil {
 		return err
-	}
-	j.writer.MaxPayload = int(nc.MaxPayload())
-	if j.writer.Sources, err = j.findSources(ctx, oldReader); err != nil {
-		return j.run.wrapOldError(ctx, err)
 	}
 
 	// Check that the origins have stored nothing since they were copied, and then delete any earlier copy of this
@@ -321,6 +295,42 @@ func (j *job) transfer(ctx context.Context) error {
 	return nil
 }
 
+// prepareWriter sets up j.writer with the settings, consumer positions and sources of the copy. It changes nothing in
+// unibus. It returns a reader for the old stream's messages.
+func (j *job) prepareWriter(ctx context.Context) (*reader, error) {
+	// Take the old stream's current state as the basis for the copy.
+	old, err := fetchStream(ctx, j.run.Old, j.name())
+	if err != nil {
+		return nil, j.run.wrapOldError(ctx, err)
+	}
+	j.old = old
+
+	// A final run's copy is final anyway. A rehearsal's copy can be reused later, unless the server itself keeps adding
+	// messages to the stream, from a mirror, source or schedule.
+	j.isReusableByFinalRun = j.run.Final || !old.Config.IsSelfDriven()
+	j.writer = j.newWriter(j.chooseSettingChanges())
+
+	// Work out where the stream's consumers and sources will resume. That may need reading the old stream, which uses a
+	// snapshot unless that has been ruled out.
+	oldReader, err := newReader(ctx, j.run.Old, old)
+	if err != nil {
+		return nil, j.run.wrapOldError(ctx, err)
+	}
+	oldReader.avoidsSnapshot = oldReader.avoidsSnapshot || j.mustReadOneByOne
+	if err := j.planConsumerPositions(ctx, oldReader); err != nil {
+		return nil, j.run.wrapOldError(ctx, err)
+	}
+	nc, err := j.run.New.Conn(ctx)
+	if err != nil {
+		return nil, err
+	}
+	j.writer.MaxPayload = int(nc.MaxPayload())
+	if j.writer.Sources, err = j.findSources(ctx, oldReader); err != nil {
+		return nil, j.run.wrapOldError(ctx, err)
+	}
+	return oldReader, nil
+}
+
 // send passes each message of the old stream to add, and reports the progress. It returns nil only if all messages were
 // sent.
 func (j *job) send(ctx context.Context, r *reader, add func(snapshot.Message) error) error {
@@ -330,7 +340,8 @@ func (j *job) send(ctx context.Context, r *reader, add func(snapshot.Message) er
 	err := r.read(ctx, func(m snapshot.Message) error {
 		j.sentCount++
 		j.lastSent = m
-		if unreportedBytes += m.StoredBytes(); unreportedBytes >= progressBytes {
+		unreportedBytes += m.StoredBytes()
+		if unreportedBytes >= progressBytes {
 			j.addProgress(unreportedBytes)
 			unreportedBytes = 0
 		}
@@ -579,8 +590,8 @@ func (j *job) checkNoMessagesConsumed(ctx context.Context) error {
 
 		// The ledger says how many messages the origin had when it was copied. If it deletes consumed messages and has
 		// fewer now, this stream may have taken them.
-		if record, ok := originAccount.Ledger.find(originCopy); ok && originCopy.Config.RemovesConsumed() &&
-			originCopy.State.Messages < record.Copy.Messages {
+		record, ok := originAccount.Ledger.find(originCopy)
+		if ok && originCopy.Config.RemovesConsumed() && originCopy.State.Messages < record.Copy.Messages {
 			return &permanentError{Refused, fmt.Sprintf("in unibus it may have taken messages from %s: delete both there, to copy them anew", origin.Name)}
 		}
 	}

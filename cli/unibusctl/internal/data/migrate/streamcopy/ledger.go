@@ -103,10 +103,10 @@ func (l *Ledger) update(edit func()) error {
 	edit()
 
 	data, err := json.Marshal(l.records)
-	if err == nil {
-		err = localfile.Replace(l.path, data, 0o600)
-	}
 	if err != nil {
+		return bus.E(bus.Invalid, "cannot save the record of copied streams: %w", err)
+	}
+	if err := localfile.Replace(l.path, data, 0o600); err != nil {
 		return bus.E(bus.Invalid, "cannot save the record of copied streams: %w", err)
 	}
 	return nil

@@ -160,23 +160,28 @@ func (r *run) plan(ctx context.Context) error {
 			}
 		}
 
-		if entry, ok := r.Ledger.find(j.unibus); ok {
-			j.record = &entry
-		}
-
-		// The old server may have stored messages of its own since the final copy. They don't make the copy out of
-		// date.
-		if j.record != nil && j.record.IsActive && !j.unibus.isInactiveCopy() {
-			j.old = r.withoutServerWrites(ctx, j.record.Old, j.old)
-		}
-
-		j.step, j.result.Action, j.result.Reason = j.decide(r.Final)
-		j.reviewEarlierCopy()
+		j.planNextStep(ctx)
 	})
 
 	r.unibusStreams = slices.DeleteFunc(unibusStreams, func(s *streamInfo) bool { return s == nil })
 	r.planDependentStreams()
 	return ctx.Err()
+}
+
+// planNextStep decides what to do with the stream, from its state on both sides and the ledger's record of its copy.
+func (j *job) planNextStep(ctx context.Context) {
+	if entry, ok := j.run.Ledger.find(j.unibus); ok {
+		j.record = &entry
+	}
+
+	// The old server may have stored messages of its own since the final copy. They don't make the copy out of
+	// date.
+	if j.record != nil && j.record.IsActive && !j.unibus.isInactiveCopy() {
+		j.old = j.run.withoutServerWrites(ctx, j.record.Old, j.old)
+	}
+
+	j.step, j.result.Action, j.result.Reason = j.decide(j.run.Final)
+	j.reviewEarlierCopy()
 }
 
 // fetchUnibusStream returns a stream that unibus lists, with its consumers. It returns nil without an error if the listing is
@@ -314,9 +319,17 @@ func (r *run) checkLimitsAndPlanUploads(ctx context.Context) error {
 			WithHint("an operator runs: unibusctl account set %s --%s", r.Account, bus.ShellLiteral(strings.Join(shortfalls, " --")))
 	}
 
-	// Uploading to two replicas at once is faster, but needs spare disk space. Reserve that stream by stream. A stream
-	// that can't be uploaded this way gets a singleReplicaReason.
-	spare := streamio.SpareDisk{Limit: limits.Disk, Needed: minimum.Disk}
+	reservePairs(copies, streamio.SpareDisk{Limit: limits.Disk, Needed: minimum.Disk})
+
+	if limits.Disk >= 0 && disk.LacksHeadroom(limits.Disk) { // a negative limit means none
+		r.notes = append(r.notes, fmt.Sprintf("disk=%dMB leaves the headroom that a full stream needs to discard old messages", megabytes(disk.Needed())))
+	}
+	return nil
+}
+
+// reservePairs shares out the spare disk space that uploading to two replicas at once needs, which is faster. A stream
+// that can't be uploaded this way gets a singleReplicaReason.
+func reservePairs(copies []*job, spare streamio.SpareDisk) {
 	for _, j := range copies {
 		switch {
 		case j.mayFeedOtherAccount():
@@ -325,11 +338,6 @@ func (r *run) checkLimitsAndPlanUploads(ctx context.Context) error {
 			j.singleReplicaReason = streamio.NoSpaceForPair
 		}
 	}
-
-	if limits.Disk >= 0 && disk.LacksHeadroom(limits.Disk) { // a negative limit means none
-		r.notes = append(r.notes, fmt.Sprintf("disk=%dMB leaves the headroom that a full stream needs to discard old messages", megabytes(disk.Needed())))
-	}
-	return nil
 }
 
 // requiredConsumerLimit returns the lowest consumer limit of an account that can hold the stream's copy.

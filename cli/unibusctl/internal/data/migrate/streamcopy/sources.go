@@ -65,7 +65,9 @@ func (j *job) findSources(ctx context.Context, r *reader) ([]streamio.SourcePosi
 	// at the end of its origin. This applies only to an origin in the same account that isn't read through a named
 	// consumer.
 	for i, p := range positions {
-		if lastSeq, isKnown := j.originLastSeqs[p.Name]; isKnown && p.External == nil && p.Consumer == nil && j.old.isCaughtUpWith(p.Name) {
+		lastSeq, isKnown := j.originLastSeqs[p.Name]
+		isReadDirectly := p.External == nil && p.Consumer == nil
+		if isKnown && isReadDirectly && j.old.isCaughtUpWith(p.Name) {
 			positions[i].CatchUp(lastSeq)
 		}
 	}

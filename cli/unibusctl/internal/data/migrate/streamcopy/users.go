@@ -89,9 +89,10 @@ func findLastLogins(ctx context.Context, d Directory, account bus.AppAccount, re
 			}
 		}
 
-		if q.After = next; next == "" {
+		if next == "" {
 			return true
 		}
+		q.After = next
 	}
 	return len(remaining) == 0
 }
