@@ -1,7 +1,6 @@
 package bus
 
 import (
-	"cmp"
 	"encoding/json"
 	"time"
 )
@@ -21,8 +20,10 @@ type AccountAccess struct {
 
 // Validate checks the account name and the permissions.
 func (a AccountAccess) Validate() error {
-	_, err := ParseAppAccount(string(a.Account))
-	return cmp.Or(err, a.AccountRights.Validate())
+	if _, err := ParseAppAccount(string(a.Account)); err != nil {
+		return err
+	}
+	return a.AccountRights.Validate()
 }
 
 // storedSize returns the maximum number of bytes that a occupies in a user's record.

@@ -1,7 +1,6 @@
 package bus
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 
@@ -55,7 +54,8 @@ func (p SubjectPatterns) AllowsByDefault() bool {
 // withImpliedAllows returns p with implied added to its allow list. If the list is still empty, the result allows nothing,
 // instead of everything.
 func (p SubjectPatterns) withImpliedAllows(implied []string) SubjectPatterns {
-	if p.Allow = lists.Unique(slices.Concat(p.Allow, implied)); len(p.Allow) == 0 {
+	p.Allow = lists.Unique(slices.Concat(p.Allow, implied))
+	if len(p.Allow) == 0 {
 		return NoSubjects()
 	}
 	return p
@@ -135,13 +135,20 @@ func (r AccountRights) Validate() error {
 			return err
 		}
 	}
-	return cmp.Or(r.validatePatterns(), r.Responses.validate(), r.ValidateInbox())
+	if err := r.validatePatterns(); err != nil {
+		return err
+	}
+	if err := r.Responses.validate(); err != nil {
+		return err
+	}
+	return r.ValidateInbox()
 }
 
 // validatePatterns checks the syntax of all allow and deny patterns. Only subscribe patterns may name a queue group.
 func (r AccountRights) validatePatterns() error {
 	for _, p := range r.patterns() {
-		if subject, queue := wildcard.SplitQueue(p); !IsGrantPattern(subject) || (wildcard.HasQueue(p) && !IsGrantPattern(queue)) {
+		subject, queue := wildcard.SplitQueue(p)
+		if !IsGrantPattern(subject) || (wildcard.HasQueue(p) && !IsGrantPattern(queue)) {
 			return E(Invalid,
 				"invalid pattern %s: it must be one subject of up to %d characters. Any token can be * or %s, and the last can be >",
 				QuoteInput(p), maxAccountPatternLength, HandlePlaceholder)
@@ -171,8 +178,8 @@ func (r AccountRights) ValidateInbox() error {
 
 	for _, pattern := range r.Subscribe.IgnoringQueueGroups().Allow {
 		// Check the widest subscription, because nats-server 2.15.3 accepts a.> under the pattern a.*.
-		if readableInboxes, readsInboxes := wildcard.Intersect(wildcard.WidestSubscription(pattern), anyInbox); readsInboxes &&
-			!wildcard.Covers(r.Inboxes(), readableInboxes) {
+		readableInboxes, readsInboxes := wildcard.Intersect(wildcard.WidestSubscription(pattern), anyInbox)
+		if readsInboxes && !wildcard.Covers(r.Inboxes(), readableInboxes) {
 			return E(Invalid, "a private inbox can't be combined with the subscribe pattern %s, which reads the inboxes of others",
 				QuoteInput(pattern)).
 				WithHint("narrow the pattern. To let presets use the shared inbox instead, where they can read all replies, allow subscribing to %s",

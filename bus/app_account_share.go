@@ -104,7 +104,8 @@ func (s *AppShare) set(key, value string) error {
 		if s.Kind != "" {
 			return E(Invalid, "%s and %s can't be combined in one share: create a separate share for each", s.Kind, key)
 		}
-		if s.Kind = ShareKind(key); s.Kind == ShareConsumer {
+		s.Kind = ShareKind(key)
+		if s.Kind == ShareConsumer {
 			s.Stream, s.Consumer, _ = strings.Cut(value, "/")
 		} else {
 			s.Subject = value

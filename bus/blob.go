@@ -128,15 +128,14 @@ func ParseBlobLimits(s string) (BlobLimits, error) {
 	var count int
 
 	// Sscanf ignores trailing text, so also check that the values reproduce the input.
-	if _, err := fmt.Sscanf(s, "%d%3s:%d", &size, &unit, &count); err == nil &&
-		fmt.Sprintf("%d%s:%d", size, unit, count) == s {
-		for unitName, unitBytes := range map[string]int64{"MiB": 1 << 20, "GiB": 1 << 30} {
-			if unit == unitName && 1 <= size && size <= 1<<20 && 1 <= count && count <= MaxBlobCount {
-				return BlobLimits{Bytes: size * unitBytes, Count: count}, nil
-			}
-		}
-	}
+	_, err := fmt.Sscanf(s, "%d%3s:%d", &size, &unit, &count)
+	isWellFormed := err == nil && fmt.Sprintf("%d%s:%d", size, unit, count) == s
 
-	return BlobLimits{}, E(Invalid, "limit %s is not SIZE:FILES, such as 2GiB:1000 (MiB or GiB; at most %d files)",
-		QuoteInput(s), MaxBlobCount)
+	unitBytes, isKnownUnit := map[string]int64{"MiB": 1 << 20, "GiB": 1 << 30}[unit]
+	isInRange := 1 <= size && size <= 1<<20 && 1 <= count && count <= MaxBlobCount
+	if !isWellFormed || !isKnownUnit || !isInRange {
+		return BlobLimits{}, E(Invalid, "limit %s is not SIZE:FILES, such as 2GiB:1000 (MiB or GiB; at most %d files)",
+			QuoteInput(s), MaxBlobCount)
+	}
+	return BlobLimits{Bytes: size * unitBytes, Count: count}, nil
 }

@@ -165,7 +165,10 @@ func (r Retention) Validate() error {
 	case r.MaxMessages < 0 || r.MaxMessages > maxRoomMessages:
 		return E(Invalid, "the maximum number of messages must be at most %d, or 0 for no limit", int64(maxRoomMessages))
 	}
-	return cmp.Or(r.checkJobs(), r.checkState())
+	if err := r.checkJobs(); err != nil {
+		return err
+	}
+	return r.checkState()
 }
 
 // WithDefaults returns the retention with the defaults filled in.

@@ -2,7 +2,6 @@ package bus
 
 import (
 	"bytes"
-	"cmp"
 	"crypto/x509"
 	"slices"
 	"time"
@@ -53,8 +52,10 @@ func (i Issuer) Validate() error {
 	if i.V != IssuerVersion {
 		return E(Invalid, "issuer record version %d is not %d", i.V, IssuerVersion)
 	}
-	_, err := ParseIssuerName(string(i.Name))
-	return cmp.Or(err, checkIssuerURL(i.URL))
+	if _, err := ParseIssuerName(string(i.Name)); err != nil {
+		return err
+	}
+	return checkIssuerURL(i.URL)
 }
 
 // Settings returns the settings that an admin has configured. It includes the keys only if the admin supplied them.

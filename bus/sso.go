@@ -174,7 +174,17 @@ func (s SSOSettings) Validate() error {
 		return E(Invalid, "sso.previous may have at most %d entries", maxSSOPrevious)
 	}
 
-	// Each earlier provider must differ from the current one and from the others.
+	if err := s.validatePrevious(); err != nil {
+		return err
+	}
+	if err := s.validateGroups(); err != nil {
+		return err
+	}
+	return s.validateAccounts()
+}
+
+// validatePrevious checks that each earlier provider is valid, and differs from the current one and from the others.
+func (s SSOSettings) validatePrevious() error {
 	seenProviders := map[[2]string]bool{{s.Issuer, s.Client}: true}
 	for _, p := range s.Previous {
 		key := [2]string{p.Issuer, p.Client}
@@ -184,7 +194,11 @@ func (s SSOSettings) Validate() error {
 		}
 		seenProviders[key] = true
 	}
+	return nil
+}
 
+// validateGroups checks the name, role and rooms of each group.
+func (s SSOSettings) validateGroups() error {
 	roomCount := 0
 	seenGroups := map[string]bool{}
 	for _, g := range s.Groups {
@@ -197,9 +211,10 @@ func (s SSOSettings) Validate() error {
 		}
 
 		for _, r := range g.Rooms {
-			_, roomErr := ParseRoomID(string(r.Room))
-			_, roleErr := ParseRoomRole(string(r.Role))
-			if err := cmp.Or(roomErr, roleErr); err != nil {
+			if _, err := ParseRoomID(string(r.Room)); err != nil {
+				return err
+			}
+			if _, err := ParseRoomRole(string(r.Role)); err != nil {
 				return err
 			}
 			if r.Topics != nil {
@@ -213,7 +228,7 @@ func (s SSOSettings) Validate() error {
 	if roomCount > maxSSORooms {
 		return E(Invalid, "groups may grant at most %d rooms in all", maxSSORooms)
 	}
-	return s.validateAccounts()
+	return nil
 }
 
 // Validate checks the record's version and its single sign-on settings.

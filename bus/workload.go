@@ -1,7 +1,6 @@
 package bus
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -26,9 +25,13 @@ type WorkloadRule struct {
 // Validate checks the issuer name, account, claims and session limit. [WorkloadRule.CheckFor] adds the checks that
 // depend on the issuer's platform.
 func (r WorkloadRule) Validate() error {
-	_, issuerErr := ParseIssuerName(string(r.Issuer))
-	_, accountErr := ParseAppAccount(string(r.Account))
-	if err := cmp.Or(issuerErr, accountErr, validateClaims(r.StoredClaims())); err != nil {
+	if _, err := ParseIssuerName(string(r.Issuer)); err != nil {
+		return err
+	}
+	if _, err := ParseAppAccount(string(r.Account)); err != nil {
+		return err
+	}
+	if err := validateClaims(r.StoredClaims()); err != nil {
 		return err
 	}
 

@@ -27,7 +27,7 @@ var extendedRightsControls = []Control{
 	},
 	{
 		"private-inbox", "a grant shows a private inbox, and reads all others",
-		[]Edit{{"bus/app_account_rights.go", "readsInboxes &&\n\t\t\t!wildcard.Covers(r.Inboxes(), readableInboxes)", `readsInboxes && readableInboxes == ""`}},
+		[]Edit{{"bus/app_account_rights.go", "readsInboxes && !wildcard.Covers(r.Inboxes(), readableInboxes)", `readsInboxes && readableInboxes == ""`}},
 		[]Test{{Dir: "bus", Name: "TestValidateExtendedRights"}},
 	},
 	{

@@ -72,28 +72,28 @@ func ConsequencesOf(before, after bus.UserAccess, now time.Time) bus.Consequence
 	return result
 }
 
-func isActive(a bus.UserAccess, now time.Time) bool {
-	return a.User.Status == bus.Active && !hasExpired(a.User.ExpiresAt, now)
+func isActive(access bus.UserAccess, now time.Time) bool {
+	return access.User.Status == bus.Active && !hasExpired(access.User.ExpiresAt, now)
 }
 
 // hasAnyAccess reports whether the user has a room, a valid grant, or the admin or auditor role. It ignores the user's
 // status.
-func hasAnyAccess(a bus.UserAccess, now time.Time) bool {
-	return a.User.Role.MayInspect() || len(a.Rooms) > 0 || len(validGrants(a, now)) > 0
+func hasAnyAccess(access bus.UserAccess, now time.Time) bool {
+	return access.User.Role.MayInspect() || len(access.Rooms) > 0 || len(validGrants(access, now)) > 0
 }
 
-func findRoom(a bus.UserAccess, id bus.RoomID) (bus.RoomGrant, bool) {
-	i := slices.IndexFunc(a.Rooms, func(g bus.RoomGrant) bool { return g.Room == id })
+func findRoom(access bus.UserAccess, id bus.RoomID) (bus.RoomGrant, bool) {
+	i := slices.IndexFunc(access.Rooms, func(g bus.RoomGrant) bool { return g.Room == id })
 	if i < 0 {
 		return bus.RoomGrant{}, false
 	}
-	return a.Rooms[i], true
+	return access.Rooms[i], true
 }
 
 // validGrants returns the user's grants that are in effect at now. An expired grant is replaced by the grant that
 // follows it, if there is one.
-func validGrants(a bus.UserAccess, now time.Time) (valid []bus.GrantInfo) {
-	for _, grant := range a.Grants {
+func validGrants(access bus.UserAccess, now time.Time) (valid []bus.GrantInfo) {
+	for _, grant := range access.Grants {
 		for grant.Afterwards != nil && hasExpired(grant.ExpiresAt, now) {
 			grant = *nextGrant(grant)
 		}
@@ -104,10 +104,10 @@ func validGrants(a bus.UserAccess, now time.Time) (valid []bus.GrantInfo) {
 	return valid
 }
 
-// exceedsIgnoringGrants reports whether a gives the user anything that other does not, in terms of status, key, expiry,
+// exceedsIgnoringGrants reports whether access gives the user anything that other does not, in terms of status, key, expiry,
 // role or rooms. It doesn't compare grants for application accounts.
-func exceedsIgnoringGrants(a bus.UserAccess, other bus.UserAccess, now time.Time) bool {
-	if a.User.Status == "" || a.User.Status == bus.Revoked {
+func exceedsIgnoringGrants(access, other bus.UserAccess, now time.Time) bool {
+	if access.User.Status == "" || access.User.Status == bus.Revoked {
 		return false // a user who doesn't exist or is revoked has nothing
 	}
 
@@ -116,49 +116,50 @@ func exceedsIgnoringGrants(a bus.UserAccess, other bus.UserAccess, now time.Time
 		return !ok || g.Role.Rank() > otherRoom.Role.Rank() || !otherRoom.Topics.Includes(g.Topics)
 	}
 
-	gainsActiveStatus := isActive(a, now) && !isActive(other, now)
-	gainsUsableKey := !a.User.KeyDisabled && other.User.KeyDisabled
-	escapesSSO := other.User.Kind().UsesSSO() && !a.User.Kind().UsesSSO() // the identity provider no longer controls the user's access
+	gainsActiveStatus := isActive(access, now) && !isActive(other, now)
+	gainsUsableKey := !access.User.KeyDisabled && other.User.KeyDisabled
+	escapesSSO := other.User.Kind().UsesSSO() && !access.User.Kind().UsesSSO() // the identity provider no longer controls the user's access
 
-	// If other is revoked, then a has more simply by not being revoked.
+	// If other is revoked, then access has more simply by not being revoked.
 	return gainsActiveStatus || gainsUsableKey || other.User.Status == bus.Revoked || escapesSSO ||
-		record.ExpiresLater(a.User.FixedExpiry(), other.User.FixedExpiry()) || !other.User.Role.Includes(a.User.Role) ||
-		slices.ContainsFunc(a.Rooms, hasMoreInRoom)
+		record.ExpiresLater(access.User.FixedExpiry(), other.User.FixedExpiry()) || !other.User.Role.Includes(access.User.Role) ||
+		slices.ContainsFunc(access.Rooms, hasMoreInRoom)
 }
 
 // tokenEndReason returns why t does not work at now, or "" if it does. It calls User.TokenEnd, which also decides each
 // login, so that the two cannot disagree.
-func tokenEndReason(a bus.UserAccess, t bus.LoginTokenInfo, now time.Time) bus.TokenEnd {
+func tokenEndReason(access bus.UserAccess, t bus.LoginTokenInfo, now time.Time) bus.TokenEnd {
 	token := record.LoginToken{Account: t.Account, CreatedBy: t.CreatedBy, ExpiresAt: t.ExpiresAt, Ended: t.Ended}
-	return asUserRecord(a, now).TokenEnd(token, now)
+	return asUserRecord(access, now).TokenEnd(token, now)
 }
 
 // workloadEndReason returns why w has permanently stopped working at now, or "" if it hasn't.
-func workloadEndReason(a bus.UserAccess, w bus.WorkloadInfo, now time.Time) bus.TokenEnd {
-	return asUserRecord(a, now).WorkloadEnd(w.WorkloadLogin, now)
+func workloadEndReason(access bus.UserAccess, w bus.WorkloadInfo, now time.Time) bus.TokenEnd {
+	return asUserRecord(access, now).WorkloadEnd(w.WorkloadLogin, now)
 }
 
-// asUserRecord converts a to a User with just the fields that determine whether login tokens and workload logins still
+// asUserRecord converts access to a User with just the fields that determine whether login tokens and workload logins still
 // work.
-func asUserRecord(a bus.UserAccess, now time.Time) record.User {
+func asUserRecord(access bus.UserAccess, now time.Time) record.User {
 	var grants []record.AccountGrant
-	for _, g := range validGrants(a, now) {
+	for _, g := range validGrants(access, now) {
 		grants = append(grants, record.AccountGrant{AccountAccess: g.AccountAccess})
 	}
-	u := record.User{Key: a.User.SignPub, Status: a.User.Status, ExpiresAt: a.User.ExpiresAt, Machine: a.User.Machine, KeyDisabled: a.User.KeyDisabled}
+	user := access.User
+	u := record.User{Key: user.SignPub, Status: user.Status, ExpiresAt: user.ExpiresAt, Machine: user.Machine, KeyDisabled: user.KeyDisabled}
 	return u.WithAccountGrants(grants)
 }
 
 // tokenExpiry returns when t stops working: the earliest of its own expiry, its user's, and that of the user's access
 // to its account. nil means never.
-func tokenExpiry(a bus.UserAccess, t bus.LoginTokenInfo, now time.Time) *time.Time {
-	return earlierExpiry(earlierExpiry(t.ExpiresAt, a.User.FixedExpiry()), accountExpiry(a, t.Account, now))
+func tokenExpiry(access bus.UserAccess, t bus.LoginTokenInfo, now time.Time) *time.Time {
+	return earlierExpiry(earlierExpiry(t.ExpiresAt, access.User.FixedExpiry()), accountExpiry(access, t.Account, now))
 }
 
 // accountExpiry returns when the user's access to an account expires. It returns nil if the access is permanent, or if
 // the user has none.
-func accountExpiry(a bus.UserAccess, account bus.AppAccount, now time.Time) (expiry *time.Time) {
-	for _, grant := range validGrants(a, now) {
+func accountExpiry(access bus.UserAccess, account bus.AppAccount, now time.Time) (expiry *time.Time) {
+	for _, grant := range validGrants(access, now) {
 		// Skip to the last grant in the chain of grants that replace each other.
 		for grant.Afterwards != nil {
 			grant = *nextGrant(grant)
@@ -214,7 +215,8 @@ func (c accessChange) endedTokens() (ended []bus.LoginTokenInfo) {
 		if c.replacesKey() {
 			token.Ended = bus.TokenInterrupted
 		}
-		if token.Ended = tokenEndReason(c.after, token, c.now); token.Ended != "" {
+		token.Ended = tokenEndReason(c.after, token, c.now)
+		if token.Ended != "" {
 			ended = append(ended, token)
 		}
 	}
@@ -234,7 +236,8 @@ func (c accessChange) endedWorkloads() (ended []bus.WorkloadInfo) {
 		if i := slices.IndexFunc(c.after.Workloads, func(next bus.WorkloadInfo) bool { return next.ID == login.ID }); i >= 0 {
 			login.Ended = c.after.Workloads[i].Ended
 		}
-		if login.Ended = workloadEndReason(c.after, login, c.now); login.Ended != "" {
+		login.Ended = workloadEndReason(c.after, login, c.now)
+		if login.Ended != "" {
 			ended = append(ended, login)
 		}
 	}
@@ -334,9 +337,9 @@ func (c accessChange) isHookActive(h bus.HookInfo) bool {
 // endsReadToken reports whether h is a read token (a secret for reading one room) that the change stops, because the
 // user who has seen it can no longer read the whole room.
 func (c accessChange) endsReadToken(h bus.HookInfo) bool {
-	readsWholeRoom := func(a bus.UserAccess) bool {
-		g, isMember := findRoom(a, h.Room)
-		return isActive(a, c.now) && isMember && g.Topics == nil
+	readsWholeRoom := func(access bus.UserAccess) bool {
+		g, isMember := findRoom(access, h.Room)
+		return isActive(access, c.now) && isMember && g.Topics == nil
 	}
 	return h.Reads && h.SeenThrough == "" && c.isHookActive(h) && readsWholeRoom(c.before) && !readsWholeRoom(c.after)
 }
@@ -377,7 +380,7 @@ func (c accessChange) inviteDependsOnUser(i bus.InviteInfo) bool {
 // endsInvite reports whether the change invalidates an open invite that the user created, because they stop being an
 // active admin or their key is replaced.
 func (c accessChange) endsInvite(i bus.InviteInfo) bool {
-	mayInvite := func(a bus.UserAccess) bool { return isActive(a, c.now) && a.User.Role == bus.Admin }
+	mayInvite := func(access bus.UserAccess) bool { return isActive(access, c.now) && access.User.Role == bus.Admin }
 	return c.isInviteOpen(i) && c.inviteDependsOnUser(i) && mayInvite(c.before) && (!mayInvite(c.after) || c.replacesKey())
 }
 

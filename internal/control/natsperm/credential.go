@@ -113,9 +113,9 @@ func internalTrafficDenies(p bus.SubjectPatterns) (denies []string) {
 }
 
 // deniesLeakOf reports whether p denies a subject that a connection with the permissions other can receive through a
-// [PatternLeak]. In this way, removing an allowed pattern can widen access: a credential that allows a.b.* denies
+// [bus.PatternLeak]. In this way, removing an allowed pattern can widen access: a credential that allows a.b.* denies
 // a.b.*.>, and without that deny rule a.b.c.d leaks through a.*.
-func deniesLeakOf(p bus.SubjectPermissions, other bus.SubjectPermissions) bool {
+func deniesLeakOf(p, other bus.SubjectPermissions) bool {
 	_, subjects := firstLeakMatching(other, p.Subscribe.IgnoringQueueGroups().Deny)
 	return len(subjects) > 0
 }
@@ -131,7 +131,8 @@ func firstLeakMatching(p bus.SubjectPermissions, patterns []string) (_ bus.Patte
 
 	for _, leak := range Leaks(p) {
 		for _, leaked := range leak.Subjects {
-			if subjects = lists.Filter(wildcard.IntersectEach(patterns, leaked), isDelivered); len(subjects) > 0 {
+			subjects = lists.Filter(wildcard.IntersectEach(patterns, leaked), isDelivered)
+			if len(subjects) > 0 {
 				return leak, subjects
 			}
 		}

@@ -11,14 +11,14 @@ import (
 
 // Intersect returns permissions that allow only what both r and other allow. If two allow patterns overlap and neither
 // covers the other, both are dropped. A preset keeps its name if both sides allow all of its subjects.
-func Intersect(r bus.AccountRights, other bus.AccountRights) bus.AccountRights {
+func Intersect(r, other bus.AccountRights) bus.AccountRights {
 	return restrictStreamLookup(intersectRights(r, other), r, other)
 }
 
-// intersect implements Intersect, except that it doesn't restrict [StreamLookupSubject]. It returns the permissions
+// intersectRights implements Intersect, except that it doesn't restrict [StreamLookupSubject]. It returns the permissions
 // that both r and other give. The result must be the same in every release: if a user's group grant has limits, the
 // digest that identifies their session's permissions is computed from it.
-func intersectRights(r bus.AccountRights, other bus.AccountRights) bus.AccountRights {
+func intersectRights(r, other bus.AccountRights) bus.AccountRights {
 	switch {
 	case Includes(other, r):
 		return r
@@ -47,9 +47,9 @@ func intersectRights(r bus.AccountRights, other bus.AccountRights) bus.AccountRi
 	return collapseToPresets(result, slices.Concat(r.Presets, other.Presets), cmp.Or(r.Inbox, other.Inbox))
 }
 
-// intersect returns patterns that allow only what both p and other allow. It keeps the deny rules of both, and those
+// intersectPatterns returns patterns that allow only what both p and other allow. It keeps the deny rules of both, and those
 // allow patterns that both sides permit in full. For example, orders.> and orders.eu intersect to orders.eu.
-func intersectPatterns(p bus.SubjectPatterns, other bus.SubjectPatterns) bus.SubjectPatterns {
+func intersectPatterns(p, other bus.SubjectPatterns) bus.SubjectPatterns {
 	result := bus.SubjectPatterns{Deny: lists.Unique(slices.Concat(p.Deny, other.Deny))}
 	if len(p.Allow) == 0 && len(other.Allow) == 0 {
 		return result // neither side has an allow list
@@ -165,7 +165,7 @@ func collapseToPresets(r bus.AccountRights, candidates []bus.Preset, inbox strin
 }
 
 // intersectResponses returns the responses that both r and other allow.
-func intersectResponses(r bus.Responses, other bus.Responses) bus.Responses {
+func intersectResponses(r, other bus.Responses) bus.Responses {
 	return bus.Responses{Max: lowerLimit(r.Max, other.Max), TTLMillis: lowerLimit(r.TTLMillis, other.TTLMillis)}
 }
 

@@ -19,7 +19,7 @@ const maxOverlaps = 32
 //
 // Intersect can't be changed to do this itself, because every release of unibus must derive the same permissions from a
 // stored record.
-func WithOverlaps(r bus.AccountRights, other bus.AccountRights) bus.AccountRights {
+func WithOverlaps(r, other bus.AccountRights) bus.AccountRights {
 	publish, subscribe := r.Permissions()
 	otherPublish, otherSubscribe := other.Permissions()
 
@@ -43,7 +43,8 @@ func partialOverlaps(first, second []string) (overlaps []string) {
 			if !ok || wildcard.HasQueue(a) || wildcard.HasQueue(b) || len(overlaps) == maxOverlaps {
 				continue
 			}
-			if !slices.Contains(first, overlap) && !slices.Contains(second, overlap) && !slices.Contains(overlaps, overlap) {
+			isListed := slices.Contains(first, overlap) || slices.Contains(second, overlap) || slices.Contains(overlaps, overlap)
+			if !isListed {
 				overlaps = append(overlaps, overlap)
 			}
 		}

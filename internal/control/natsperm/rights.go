@@ -10,7 +10,7 @@ import (
 
 // includesPatterns reports whether p certainly allows everything that other allows. If in doubt, it returns false. For example,
 // a p that allows orders.> includes an other that allows orders.eu, unless p has a deny rule that other lacks.
-func includesPatterns(p bus.SubjectPatterns, other bus.SubjectPatterns) bool {
+func includesPatterns(p, other bus.SubjectPatterns) bool {
 	if slices.Contains(other.Deny, ">") {
 		return true // other allows nothing
 	}
@@ -53,7 +53,7 @@ func possibleResponses(r bus.AccountRights) bus.Responses {
 // One permission isn't compared: the request for stream names ([StreamLookupSubject]) that some presets add at login.
 // Includes decides which of a user's single sign-on groups applies, and all releases must make the same choice, whether
 // or not they add that permission.
-func Includes(r bus.AccountRights, other bus.AccountRights) bool {
+func Includes(r, other bus.AccountRights) bool {
 	// Full access includes everything, and nothing else includes it. Even the pattern ">" allows less, because unibus
 	// hides the subjects of its own backups from everybody without full access.
 	if r.Mode == bus.AccountFull || other.Mode == bus.AccountFull {

@@ -29,7 +29,7 @@ func mayLookUpStreams(r bus.AccountRights) bool {
 // restrictStreamLookup takes r, the computed intersection of the permissions a and b, and keeps it from allowing more
 // than they do. A preset (a named set of permissions) in r may implicitly allow [StreamLookupSubject]. If a or b
 // doesn't allow that subject, the result denies it.
-func restrictStreamLookup(r bus.AccountRights, a, b bus.AccountRights) bus.AccountRights {
+func restrictStreamLookup(r, a, b bus.AccountRights) bus.AccountRights {
 	if len(r.Presets) == 0 || !mayLookUpStreams(r) {
 		return r
 	}

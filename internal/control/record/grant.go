@@ -57,17 +57,22 @@ func (g AccountGrant) IsRevokedAt(now time.Time) bool {
 // validateChain checks g and the chain of follow-up grants (Afterwards), each of which takes over when the one before
 // it expires. A follow-up grant must be for the same account, and can't come from a single sign-on group.
 func (g AccountGrant) validateChain() error {
-	// Check g itself. Validate covers only the account name and the permissions.
-	err := cmp.Or(g.Validate(), g.MaxConnections.Validate())
-
-	switch next := g.Afterwards; {
-	case err != nil || next == nil:
-		return err // g is invalid, or it is valid and ends the chain
-	case next.Account != g.Account || next.IsByGroup():
-		return bus.E(bus.Invalid, "the grant for account %s is followed by that of a group, or of another account", g.Account)
-	default:
-		return next.validateChain()
+	// Validate covers only the account name and the permissions.
+	if err := g.Validate(); err != nil {
+		return err
 	}
+	if err := g.MaxConnections.Validate(); err != nil {
+		return err
+	}
+
+	next := g.Afterwards
+	if next == nil {
+		return nil
+	}
+	if next.Account != g.Account || next.IsByGroup() {
+		return bus.E(bus.Invalid, "the grant for account %s is followed by that of a group, or of another account", g.Account)
+	}
+	return next.validateChain()
 }
 
 // IsByGroup reports whether the grant comes from single sign-on groups.

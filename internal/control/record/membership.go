@@ -1,7 +1,6 @@
 package record
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -72,14 +71,21 @@ func (m Membership) Validate() error {
 		return bus.E(bus.Invalid, "membership record version %d is not %d", m.V, MembershipVersion)
 	}
 
-	_, roomErr := bus.ParseRoomID(string(m.Room))
-	_, roleErr := bus.ParseRoomRole(string(m.Role))
-
-	// Afterwards is the role that replaces a temporary one when it expires.
-	if roleErr == nil && m.Afterwards != "" {
-		_, roleErr = bus.ParseRoomRole(string(m.Afterwards))
+	if _, err := bus.ParseRoomID(string(m.Room)); err != nil {
+		return err
 	}
-	if err := cmp.Or(roomErr, bus.CheckUserKey(m.User), roleErr, m.Topics.Validate(m.Role)); err != nil {
+	if err := bus.CheckUserKey(m.User); err != nil {
+		return err
+	}
+	if _, err := bus.ParseRoomRole(string(m.Role)); err != nil {
+		return err
+	}
+	if m.Afterwards != "" { // the role that replaces a temporary one when it expires
+		if _, err := bus.ParseRoomRole(string(m.Afterwards)); err != nil {
+			return err
+		}
+	}
+	if err := m.Topics.Validate(m.Role); err != nil {
 		return err
 	}
 

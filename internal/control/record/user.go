@@ -1,7 +1,6 @@
 package record
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -98,9 +97,16 @@ func (u User) Validate() error {
 	if u.V != UserVersion {
 		return bus.E(bus.Invalid, "user record version %d is not %d", u.V, UserVersion)
 	}
-	_, handleErr := bus.ParseHandle(string(u.Handle))
-	_, roleErr := bus.ParseRole(string(u.Role))
-	if err := cmp.Or(bus.CheckUserKey(u.Key), handleErr, roleErr, u.validateLogins()); err != nil {
+	if err := bus.CheckUserKey(u.Key); err != nil {
+		return err
+	}
+	if _, err := bus.ParseHandle(string(u.Handle)); err != nil {
+		return err
+	}
+	if _, err := bus.ParseRole(string(u.Role)); err != nil {
+		return err
+	}
+	if err := u.validateLogins(); err != nil {
 		return err
 	}
 

@@ -1,7 +1,6 @@
 package record
 
 import (
-	"cmp"
 	"strings"
 	"time"
 
@@ -21,9 +20,13 @@ const (
 )
 
 func validateWorkloadLogin(w bus.WorkloadLogin) error {
-	_, idErr := bus.ParseLoginTokenID(w.ID)
-	_, nameErr := bus.ParseWorkloadName(w.Name)
-	return cmp.Or(idErr, nameErr, w.Validate())
+	if _, err := bus.ParseLoginTokenID(w.ID); err != nil {
+		return err
+	}
+	if _, err := bus.ParseWorkloadName(w.Name); err != nil {
+		return err
+	}
+	return w.Validate()
 }
 
 // IsWorkloadToken reports whether text has the form of a JSON Web Token. It does not verify the token.
