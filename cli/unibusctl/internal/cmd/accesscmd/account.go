@@ -230,41 +230,52 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 		),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.account, bus.ParseAppAccount), cmdutil.ParseInto(&o.user, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error {
-			if c.IsSet("default") && !o.change.Default {
-				return &clierr.UsageError{
-					Problem: "this command can't clear a user's default account",
-					Next:    bus.Command("unibusctl user set %s --no-default-account", o.user),
-				}
-			}
-
-			flagChange, err := o.permissions.grantChange()
-			if err != nil {
+			if err := o.applyFlags(c); err != nil {
 				return err
-			}
-			o.change.Rights = flagChange.Rights
-			o.change.Amend = flagChange.Amend
-			o.change.Replace = flagChange.Replace
-
-			if o.change.FollowGroups && (o.expires != nil || o.change != bus.GrantChange{FollowGroups: true}) { // any other field that is set came from another flag
-				return clierr.Usagef("--follow-groups can't be combined with other flags. Run the command with only --follow-groups, then " +
-					"run it again to set any limits")
 			}
 			if o.dryRun {
 				return printGrantPlan(c.Context, a, o)
 			}
+
 			if o.change.FollowGroups {
-				if err := confirmEndedLogins(c.Context, a, o.user, consequence.FollowGroups(o.account),
-					"none of the user's groups gives access to this account, so they will lose access. Continue?"); err != nil {
+				const question = "none of the user's groups gives access to this account, so they will lose access. Continue?"
+				if err := confirmEndedLogins(c.Context, a, o.user, consequence.FollowGroups(o.account), question); err != nil {
 					return err
 				}
 			}
-
-			if err = runAccountGrant(c.Context, a, o); err == nil {
-				reportInboxPrefixes(a, reportUserPermissions(c.Context, a, o.user, o.change.Rights, o.account)...)
+			if err := runAccountGrant(c.Context, a, o); err != nil {
+				return err
 			}
-			return err
+			reportInboxPrefixes(a, reportUserPermissions(c.Context, a, o.user, o.change.Rights, o.account)...)
+			return nil
 		},
 	}
+}
+
+// applyFlags copies the permission flags into o.change, and rejects flags that can't be used.
+func (o *accountGrantOptions) applyFlags(c *cli.Context) error {
+	if c.IsSet("default") && !o.change.Default {
+		return &clierr.UsageError{
+			Problem: "this command can't clear a user's default account",
+			Next:    bus.Command("unibusctl user set %s --no-default-account", o.user),
+		}
+	}
+
+	flagChange, err := o.permissions.grantChange()
+	if err != nil {
+		return err
+	}
+	o.change.Rights = flagChange.Rights
+	o.change.Amend = flagChange.Amend
+	o.change.Replace = flagChange.Replace
+
+	// Any other field that is set came from another flag.
+	hasOtherFlags := o.expires != nil || o.change != bus.GrantChange{FollowGroups: true}
+	if o.change.FollowGroups && hasOtherFlags {
+		return clierr.Usagef("--follow-groups can't be combined with other flags. Run the command with only --follow-groups, then " +
+			"run it again to set any limits")
+	}
+	return nil
 }
 
 // parseConnectionLimit parses the value of --max-connections. It returns 0 for "unlimited".

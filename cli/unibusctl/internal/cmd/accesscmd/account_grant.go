@@ -33,9 +33,10 @@ func (o accountGrantOptions) request(ctx context.Context, a *cmdutil.App, b cmdu
 func (o accountGrantOptions) preview(ctx context.Context, a *cmdutil.App) (preview bus.AccessPreview, err error) {
 	err = a.WithBackend(ctx, dialog.ChangeTimeout, func(ctx context.Context, b cmdutil.Backend) error {
 		request, err := o.request(ctx, a, b)
-		if err == nil {
-			preview, err = b.PreviewGrant(ctx, o.account, o.user, request)
+		if err != nil {
+			return err
 		}
+		preview, err = b.PreviewGrant(ctx, o.account, o.user, request)
 		return err
 	})
 	return preview, err

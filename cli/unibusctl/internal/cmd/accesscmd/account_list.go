@@ -251,28 +251,6 @@ func showAccountLimits(a *cmdutil.App, account bus.AppAccountInfo) error {
 func showAccountUsers(a *cmdutil.App, grants []bus.GrantInfo) error {
 	grants = slices.SortedFunc(slices.Values(grants), func(x, y bus.GrantInfo) int { return cmp.Compare(x.Handle, y.Handle) })
 	err := cmdutil.ShowList(a, grants, table.Row{"user", "rights", "expires", "note"}, func(g bus.GrantInfo) table.Row {
-		var notes []string
-		if g.Status != bus.Active {
-			notes = append(notes, string(g.Status))
-		} else if g.UserExpired {
-			notes = append(notes, cmdutil.StatusExpired)
-		}
-		if g.MaxConnections != 0 {
-			notes = append(notes, g.MaxConnections.String())
-		}
-		if g.Default {
-			notes = append(notes, "default")
-		}
-		if g.IsSubscribeOnlyWithQueueGroups() {
-			notes = append(notes, "with queue groups")
-		}
-		if g.Mode == bus.AccountPatterns && !g.IsSubscribeOnly() && !a.IsPretty() { // a pipe has no width limit, so the patterns stay on the user's line
-			notes = append(notes, g.String())
-		}
-		if g.Afterwards != nil { // last, because all that follows "then" describes the later grant
-			notes = append(notes, "then "+g.Afterwards.String())
-		}
-
 		rights := string(g.Mode)
 		if g.IsReadOnly() && a.IsPretty() { // scripts rely on the mode's name
 			rights = "read-only"
@@ -280,13 +258,41 @@ func showAccountUsers(a *cmdutil.App, grants []bus.GrantInfo) error {
 		if g.IsSubscribeOnly() {
 			rights = string(bus.AccountSubscribeOnly)
 		}
-		return table.Row{g.Handle, rights, cmdutil.ExpiresIn(a, g.ExpiresAt), strings.Join(notes, ", ")}
+		return table.Row{g.Handle, rights, cmdutil.ExpiresIn(a, g.ExpiresAt), strings.Join(grantNotes(a, g), ", ")}
 	})
 
 	if err != nil || !a.IsPretty() {
 		return err
 	}
 	return showAccountPatterns(a, grants)
+}
+
+// grantNotes returns the remarks about a grant for the "note" column of an account's users.
+func grantNotes(a *cmdutil.App, g bus.GrantInfo) []string {
+	var notes []string
+	if g.Status != bus.Active {
+		notes = append(notes, string(g.Status))
+	} else if g.UserExpired {
+		notes = append(notes, cmdutil.StatusExpired)
+	}
+	if g.MaxConnections != 0 {
+		notes = append(notes, g.MaxConnections.String())
+	}
+	if g.Default {
+		notes = append(notes, "default")
+	}
+	if g.IsSubscribeOnlyWithQueueGroups() {
+		notes = append(notes, "with queue groups")
+	}
+
+	hasPatterns := g.Mode == bus.AccountPatterns && !g.IsSubscribeOnly()
+	if hasPatterns && !a.IsPretty() { // a pipe has no width limit, so the patterns stay on the user's line
+		notes = append(notes, g.String())
+	}
+	if g.Afterwards != nil { // last, because all that follows "then" describes the later grant
+		notes = append(notes, "then "+g.Afterwards.String())
+	}
+	return notes
 }
 
 // showAccountPatterns prints the subject patterns in grants, with the users that have them and what they allow. It

@@ -315,46 +315,7 @@ func runACLCanI(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
 		return clierr.Usagef("--queue only applies to application accounts: add --account ACCOUNT")
 	}
 
-	// Choose the rules to check. The server rewrites some published subjects before it checks permissions, so do the
-	// same.
-	roomRules := info.Subscribe
-	question := o.subjectUse()
-	if question.Publish {
-		roomRules = info.Publish
-		question.Subject = mapPublishSubject(question.Subject)
-	}
-
-	// Start with "no", and the most fitting reason for it.
-	answer := canIAnswer{Reason: fmt.Sprintf("%s has no right to %s this", info.User.Handle, o.verb)}
-	if len(info.Grants) > 0 {
-		answer.Reason += " in rooms; --account asks about an account"
-	}
-	if !info.Admitted { // the user can't log in at all
-		answer.Reason = fmt.Sprintf("%s is not admitted: %s", info.User.Handle, info.Reason)
-	}
-
-	// Change that to "yes" if one of the rules matches.
-	for _, rule := range roomRules {
-		// Wrap the rule in a permission set, to reuse its subject matching. No deny list is needed, because a
-		// credential for rooms denies nothing but queue groups.
-		rulePatterns := bus.SubjectPatterns{Allow: []string{rule.Subject}}
-		if natsperm.Decide((bus.SubjectPermissions{Publish: rulePatterns, Subscribe: rulePatterns}), question).Allowed {
-			answer.Allowed = true
-			answer.Reason = ruleReason(rule)
-			answer.Rule = &rule
-			break
-		}
-	}
-
-	// Change it back to "no" for a request on a topic that the user may not publish to. NATS would let it through, but
-	// the membership service then checks the user's topic limits.
-	if room, topic, ok := parseRequestSubject(o.subject); ok && answer.Allowed && o.verb == "publish" {
-		if i := slices.IndexFunc(info.Rooms, func(g bus.RoomGrant) bool { return g.Room == room && !g.Topics.MayPublish(topic) }); i >= 0 {
-			answer.Allowed = false
-			answer.Rule = nil
-			answer.Reason = fmt.Sprintf("%s is limited in room %s: %s", info.User.Handle, room, info.Rooms[i].Topics)
-		}
-	}
+	answer := decideForRooms(info, o)
 
 	// After a "no", give hints in case the question was wrong: the wrong kind of subject, or one that the user may use
 	// in an account.
@@ -363,6 +324,62 @@ func runACLCanI(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
 		noteAccessInAccounts(a, info, o)
 	}
 	return reportCanI(a, answer)
+}
+
+// decideForRooms answers whether the user that info describes may use o's subject in their rooms.
+func decideForRooms(info bus.AccessInfo, o aclCanIOptions) canIAnswer {
+	rule := findRoomRule(info, o.subjectUse())
+	if rule == nil {
+		return canIAnswer{Reason: explainMissingRule(info, o.verb)}
+	}
+
+	// NATS would let through a request on a topic that the user may not publish to, but the membership service then
+	// checks the user's topic limits.
+	room, topic, isRequest := parseRequestSubject(o.subject)
+	if isRequest && o.verb == "publish" {
+		for _, g := range info.Rooms {
+			if g.Room == room && !g.Topics.MayPublish(topic) {
+				return canIAnswer{Reason: fmt.Sprintf("%s is limited in room %s: %s", info.User.Handle, room, g.Topics)}
+			}
+		}
+	}
+
+	answer := canIAnswer{Reason: ruleReason(*rule), Rule: rule}
+	answer.Allowed = true
+	return answer
+}
+
+// findRoomRule returns the first of the user's rules for rooms that allows use, or nil if none does.
+func findRoomRule(info bus.AccessInfo, use bus.SubjectUse) *bus.SubjectRule {
+	rules := info.Subscribe
+	if use.Publish {
+		rules = info.Publish
+		// The server rewrites some published subjects before it checks permissions, so do the same.
+		use.Subject = mapPublishSubject(use.Subject)
+	}
+
+	for _, rule := range rules {
+		// Wrap the rule in a permission set, to reuse its subject matching. No deny list is needed, because a
+		// credential for rooms denies nothing but queue groups.
+		patterns := bus.SubjectPatterns{Allow: []string{rule.Subject}}
+		if natsperm.Decide(bus.SubjectPermissions{Publish: patterns, Subscribe: patterns}, use).Allowed {
+			return &rule
+		}
+	}
+	return nil
+}
+
+// explainMissingRule returns the most fitting reason why none of a user's rules for rooms allows a subject.
+func explainMissingRule(info bus.AccessInfo, verb string) string {
+	if !info.Admitted { // the user can't log in at all
+		return fmt.Sprintf("%s is not admitted: %s", info.User.Handle, info.Reason)
+	}
+
+	reason := fmt.Sprintf("%s has no right to %s this", info.User.Handle, verb)
+	if len(info.Grants) > 0 {
+		reason += " in rooms; --account asks about an account"
+	}
+	return reason
 }
 
 // decideWithServers answers "acl can-i" in an application account, taking into account the nats-server version that is

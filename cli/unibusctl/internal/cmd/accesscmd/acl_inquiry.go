@@ -66,7 +66,8 @@ func readStreams(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, account
 
 	// The API reveals only the names, so connect to the account with the caller's own grant to read the settings.
 	cfg, callerGrant, err := findCallerLogin(ctx, a, b, account.Name)
-	if streams.Problem = err; err == nil {
+	streams.Problem = err
+	if err == nil {
 		streams.ReadSettings(ctx, cfg, callerGrant, subjects)
 	}
 
@@ -167,7 +168,8 @@ func runACLCanIInquiry(ctx context.Context, a *cmdutil.App, o aclCanIOptions) er
 		if o.account == "" && len(info.Grants) == 1 {
 			o.account = info.Grants[0].Account
 		}
-		if o.account = cmp.Or(o.account, info.User.DefaultAccount); o.account == "" {
+		o.account = cmp.Or(o.account, info.User.DefaultAccount)
+		if o.account == "" {
 			return missingAccountError()
 		}
 		return answerForUser(ctx, a, b, info, o.account, q)

@@ -98,32 +98,43 @@ func (m *machineAccess) check(ctx context.Context, a *cmdutil.App, b cmdutil.Bac
 		return nil, m.checkDelegation(ctx, a, b, me.UserInfo, bus.UserInfo{ExpiresAt: me.FixedExpiry()})
 	case err != nil:
 		return nil, err
-	case existing.Kind().IsHook() || !existing.Kind().IsMachine():
-		return nil, bus.E(bus.Conflict, "user %s already exists, and is not a machine user (an application or host), so it can't be given a "+
-			"credential", m.username).
-			WithHint("unibusctl user show %s; if this is a machine user whose creation was interrupted, mark it with user set --machine", m.username)
-	case !replace:
-		return nil, bus.E(bus.Conflict, "machine user %s already exists, and its credential cannot be shown again. Credentials are "+
-			"only printed when they are created", m.username).
-			WithHint("the same command with --replace, which revokes the old credential")
-	case existing.SignPub == me.SignPub:
-		return nil, bus.E(bus.Forbidden, "user %s cannot replace its own credential: you are logged in as that user, and a failure "+
-			"would lock you out", m.username).
-			WithHint("ask another admin to run the command")
-	case existing.ExpiresAt != nil && !cmdutil.ClusterNow(a).Before(*existing.ExpiresAt) && m.expires == nil:
-		return nil, bus.E(bus.Conflict, "machine user %s has expired, so a new credential would not work", m.username).
-			WithHint("the same command with --expires 90d")
-	case existing.DefaultAccount != "" && len(m.rooms) > 0:
-		return nil, bus.E(bus.Conflict, "user %s logs in to application account %s by default. A user with a default account cannot be in a room",
-			m.username, existing.DefaultAccount).
-			WithHint("omit --room, or first run: unibusctl user set %s --no-default-account", m.username)
 	}
 
+	if err := m.checkExistingUser(a, existing, me, replace); err != nil {
+		return nil, err
+	}
 	if err := m.checkDelegation(ctx, a, b, me.UserInfo, existing.UserInfo); err != nil {
 		return nil, err
 	}
 	m.existingGrants = existing.Grants
 	return &existing, m.keepExistingRoles(ctx, b, existing.NKey)
+}
+
+// checkExistingUser returns an error unless the caller, me, may give an existing user a new credential.
+func (m *machineAccess) checkExistingUser(a *cmdutil.App, existing, me bus.UserDetail, replace bool) error {
+	hasExpired := existing.ExpiresAt != nil && !cmdutil.ClusterNow(a).Before(*existing.ExpiresAt)
+	switch {
+	case existing.Kind().IsHook() || !existing.Kind().IsMachine():
+		return bus.E(bus.Conflict, "user %s already exists, and is not a machine user (an application or host), so it can't be given a "+
+			"credential", m.username).
+			WithHint("unibusctl user show %s; if this is a machine user whose creation was interrupted, mark it with user set --machine", m.username)
+	case !replace:
+		return bus.E(bus.Conflict, "machine user %s already exists, and its credential cannot be shown again. Credentials are "+
+			"only printed when they are created", m.username).
+			WithHint("the same command with --replace, which revokes the old credential")
+	case existing.SignPub == me.SignPub:
+		return bus.E(bus.Forbidden, "user %s cannot replace its own credential: you are logged in as that user, and a failure "+
+			"would lock you out", m.username).
+			WithHint("ask another admin to run the command")
+	case hasExpired && m.expires == nil:
+		return bus.E(bus.Conflict, "machine user %s has expired, so a new credential would not work", m.username).
+			WithHint("the same command with --expires 90d")
+	case existing.DefaultAccount != "" && len(m.rooms) > 0:
+		return bus.E(bus.Conflict, "user %s logs in to application account %s by default. A user with a default account cannot be in a room",
+			m.username, existing.DefaultAccount).
+			WithHint("omit --room, or first run: unibusctl user set %s --no-default-account", m.username)
+	}
+	return nil
 }
 
 // dryRunOnCluster asks the cluster whether it would accept each step of the machine user's setup, without making any.

@@ -85,16 +85,18 @@ func loadClientSettings(a *cmdutil.App) (c clientSettings, err error) {
 	if err != nil {
 		return c, err
 	}
-	for _, file := range []*string{&c.CA, &c.Identity} {
-		if a.IsStdin(*file) {
-			return c, clierr.Usagef("a NATS client needs the paths of your key and CA files, so they can't be read from stdin (-)")
-		}
-		if file == &c.CA && c.CA == protocol.SystemCA { // a keyword, not a path
-			continue
-		}
-		if *file, err = filepath.Abs(*file); err != nil {
+	if a.IsStdin(c.CA) || a.IsStdin(c.Identity) {
+		return c, clierr.Usagef("a NATS client needs the paths of your key and CA files, so they can't be read from stdin (-)")
+	}
+	if c.CA != protocol.SystemCA { // a keyword, not a path
+		c.CA, err = filepath.Abs(c.CA)
+		if err != nil {
 			return c, err
 		}
+	}
+	c.Identity, err = filepath.Abs(c.Identity)
+	if err != nil {
+		return c, err
 	}
 
 	c.InboxPrefix = protocol.InboxPrefix(key)

@@ -190,20 +190,26 @@ func setIssuer(ctx context.Context, a *cmdutil.App, o issuerOptions, s bus.Issue
 			return saved, nil
 		}
 
-		fetched, err := api.FetchIssuerKeys(ctx, name)
-		if clierr.IsUnknownRoute(err) {
-			err = errors.New("the node that answered runs an older release, which can't fetch them on request")
-		}
-		if err != nil {
-			return saved, keysNotFetchedError(name, err)
-		}
-
-		if !saved.Already {
-			fetched.What = saved.What + " and fetched its keys"
-			fetched.Already = false
-		}
-		return fetched, nil
+		return fetchKeysAfterChange(ctx, api, name, saved)
 	})
+}
+
+// fetchKeysAfterChange has a node fetch an issuer's keys. It returns one change that describes both the fetch and saved,
+// the change of the issuer's settings.
+func fetchKeysAfterChange(ctx context.Context, api *client.Client, name bus.IssuerName, saved bus.Change) (bus.Change, error) {
+	fetched, err := api.FetchIssuerKeys(ctx, name)
+	if clierr.IsUnknownRoute(err) {
+		err = errors.New("the node that answered runs an older release, which can't fetch them on request")
+	}
+	if err != nil {
+		return saved, keysNotFetchedError(name, err)
+	}
+
+	if !saved.Already {
+		fetched.What = saved.What + " and fetched its keys"
+		fetched.Already = false
+	}
+	return fetched, nil
 }
 
 func keysNotFetchedError(name bus.IssuerName, cause error) error {
@@ -271,24 +277,29 @@ func issuerShowCommand(a *cmdutil.App) *cli.Command {
 				return a.Print(map[string]any{"issuer": issuer}, nil)
 			}
 
-			var fields cmdutil.FieldList
-			fields.Add("issuer", issuer.Name)
-			fields.Add("url", issuer.URL)
-			fields.Add("keys", describeIssuerKeys(issuer))
-			fields.Add("key IDs", strings.Join(bus.IssuerKeyIDs(issuer.Keys), " "))
-			if issuer.CA != "" {
-				fields.Add("CA", "its own")
-			}
-			if issuer.FetchedAt != nil {
-				fields.Add("fetched", wording.FormatTime(issuer.FetchedAt))
-			}
-			fields.Add("fetch error", wording.OneLine(issuer.FetchError))
-			fields.Add("logins", issuer.Logins)
-			fields.Add("audiences", issuer.Audience("MACHINE", "NAME"))
-			fields.Add("changed", wording.FormatTime(&issuer.ChangedAt))
-			return a.PrintFields(fields)
+			return a.PrintFields(issuerFields(issuer))
 		},
 	}
+}
+
+// issuerFields returns the labeled lines that "issuer show" prints.
+func issuerFields(issuer bus.IssuerInfo) cmdutil.FieldList {
+	var fields cmdutil.FieldList
+	fields.Add("issuer", issuer.Name)
+	fields.Add("url", issuer.URL)
+	fields.Add("keys", describeIssuerKeys(issuer))
+	fields.Add("key IDs", strings.Join(bus.IssuerKeyIDs(issuer.Keys), " "))
+	if issuer.CA != "" {
+		fields.Add("CA", "its own")
+	}
+	if issuer.FetchedAt != nil {
+		fields.Add("fetched", wording.FormatTime(issuer.FetchedAt))
+	}
+	fields.Add("fetch error", wording.OneLine(issuer.FetchError))
+	fields.Add("logins", issuer.Logins)
+	fields.Add("audiences", issuer.Audience("MACHINE", "NAME"))
+	fields.Add("changed", wording.FormatTime(&issuer.ChangedAt))
+	return fields
 }
 
 func issuerRemoveCommand(a *cmdutil.App) *cli.Command {

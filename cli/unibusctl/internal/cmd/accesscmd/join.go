@@ -114,27 +114,7 @@ func JoinCommand(a *cmdutil.App) *cli.Command {
 			if session.Token, err = findInviteToken(a, session.Token, inviteFile); err != nil {
 				return err
 			}
-			session.CA = c.String("ca")
-			session.NATSURL = c.String("nats-url")
-			if !c.IsSet("nats-url") {
-				session.NATSURL = nodes.DeriveNATSURLs(session.URLs)
-				session.GuessedNATSURL = true
-			}
-
-			// Create a client only to validate the URLs.
-			if _, err := cmdutil.NewClient(a, client.Config{URLs: strings.Split(session.URLs, ","), Identity: placeholderIdentity{}},
-				a.Command+" --help"); err != nil {
-				return err
-			}
-
-			findProfile := session.FindProfile
-			if session.Token == "" {
-				findProfile = session.FindSSOProfile
-			}
-			if err := findProfile(c.String("profile"), cmp.Or(out, c.String("identity"))); err != nil {
-				return err
-			}
-			if err := session.ResolveCA(); err != nil {
+			if err := prepareJoin(a, c, &session, cmp.Or(out, c.String("identity"))); err != nil {
 				return err
 			}
 
@@ -147,6 +127,32 @@ func JoinCommand(a *cmdutil.App) *cli.Command {
 			return retryWhileUnavailable(c.Context, a, retry, func(isLast bool) error { return runJoin(c.Context, a, &session, isLast) })
 		},
 	}
+}
+
+// prepareJoin completes session from the connection flags: it sets the cluster's addresses and CA, and chooses the profile.
+// keyFile is the path of the user's key, or empty to keep the key in the profile's directory.
+func prepareJoin(a *cmdutil.App, c *cli.Context, session *join.Session, keyFile string) error {
+	session.CA = c.String("ca")
+	session.NATSURL = c.String("nats-url")
+	if !c.IsSet("nats-url") {
+		session.NATSURL = nodes.DeriveNATSURLs(session.URLs)
+		session.GuessedNATSURL = true
+	}
+
+	// Create a client only to validate the URLs.
+	if _, err := cmdutil.NewClient(a, client.Config{URLs: strings.Split(session.URLs, ","), Identity: placeholderIdentity{}},
+		a.Command+" --help"); err != nil {
+		return err
+	}
+
+	findProfile := session.FindProfile
+	if session.Token == "" {
+		findProfile = session.FindSSOProfile
+	}
+	if err := findProfile(c.String("profile"), keyFile); err != nil {
+		return err
+	}
+	return session.ResolveCA()
 }
 
 var errJoinDirect = &clierr.UsageError{Problem: "join only works through the API: run the command without --direct. If the API is " +
@@ -270,28 +276,36 @@ func runJoin(parent context.Context, a *cmdutil.App, session *join.Session, isLa
 		a.WarnAlways("your username is still %s, not %s, because --handle does not rename a user", result.User.Handle, session.Handle)
 	}
 
-	// Set up the keys for encrypted rooms.
 	roomKeys, err := cmdutil.NewRoomKeys(a, api, signer, session.Profile.Identity+cmdutil.TrustSuffix)
-
-	// Encrypted rooms don't trust the servers, so they can't ask them who is an admin. The invite is the one
-	// independent source of an admin's key, so store that key as trusted now.
-	if err == nil && session.Admin != (bus.UserKey{}) {
-		err = roomKeys.TrustAdmin(session.Admin)
-	}
-	// Publish the user's encryption key, which owners need to add the user to encrypted rooms. User.Invite is set only
-	// for a host that joined with a reusable invite. Skip such a host: it has no encrypted rooms, and the key would
-	// triple the size of its record.
-	if err == nil && result.User.Invite == "" {
-		_, err = roomKeys.PublishEncryptionKey(ctx)
-	}
-
-	if err == nil {
-		err = session.Connect(ctx, signer, &result)
-	}
 	if err != nil {
 		return err
 	}
+	if err := setUpRoomKeys(ctx, roomKeys, session.Admin, result.User); err != nil {
+		return err
+	}
+	if err := session.Connect(ctx, signer, &result); err != nil {
+		return err
+	}
 	return printJoinResult(a, result, session.Profile.Dir)
+}
+
+// setUpRoomKeys prepares a user who has just joined for encrypted rooms. admin is the key from --admin, or zero.
+func setUpRoomKeys(ctx context.Context, roomKeys *client.Keys, admin bus.UserKey, user bus.UserDetail) error {
+	// Encrypted rooms don't trust the servers, so they can't ask them who is an admin. The invite is the one
+	// independent source of an admin's key, so store that key as trusted now.
+	if admin != (bus.UserKey{}) {
+		if err := roomKeys.TrustAdmin(admin); err != nil {
+			return err
+		}
+	}
+
+	// Publish the user's encryption key, which owners need to add the user to encrypted rooms. Skip a host that joined
+	// with a reusable invite: it has no encrypted rooms, and the key would triple the size of its record.
+	if user.Invite != "" {
+		return nil
+	}
+	_, err := roomKeys.PublishEncryptionKey(ctx)
+	return err
 }
 
 // describeJoin returns the first line that join prints when stdout is a pipe.
@@ -494,9 +508,12 @@ func loadContextUser(ctx context.Context, a *cmdutil.App, user string) (u bus.Us
 	}
 
 	u, err = readUser(ctx, a, user)
-	if err == nil && identityKey != u.SignPub {
-		err = bus.E(bus.Forbidden, "key file %s belongs to someone else: its public key is %s, not that of %s", a.Settings.Identity, identityKey, u.Handle).
+	if err != nil {
+		return u, err
+	}
+	if identityKey != u.SignPub {
+		return u, bus.E(bus.Forbidden, "key file %s belongs to someone else: its public key is %s, not that of %s", a.Settings.Identity, identityKey, u.Handle).
 			WithHint("%s %s --identity FILE, with the seed of %s", bus.ShellLiteral(a.Command), u.Handle, u.Handle)
 	}
-	return u, err
+	return u, nil
 }

@@ -126,16 +126,8 @@ func runProfileSave(a *cmdutil.App, name string) error {
 		CA: a.Settings.CA, Identity: a.Settings.Identity, Trust: a.Settings.Trust, OpsSeed: a.Settings.OpsSeed,
 	}
 
-	// Store absolute paths. The CA setting "system" is not a path.
-	for _, file := range []*string{&profile.CA, &profile.Identity, &profile.Trust, &profile.OpsSeed} {
-		if a.IsStdin(*file) {
-			return clierr.Usagef("a profile stores file names, so its key and CA can't be read from stdin (-)")
-		}
-		if *file != "" && (file != &profile.CA || profile.CA != protocol.SystemCA) {
-			if *file, err = filepath.Abs(*file); err != nil {
-				return err
-			}
-		}
+	if err := makePathsAbsolute(a, &profile); err != nil {
+		return err
 	}
 
 	// Keep what an existing profile has recorded about the cluster's nodes and addresses.
@@ -162,6 +154,29 @@ func runProfileSave(a *cmdutil.App, name string) error {
 		}
 	}
 	cmdutil.PrintProfileStatus(a, profile.Name)
+	return nil
+}
+
+// makePathsAbsolute makes the paths of a profile's files absolute, so that it works from any directory.
+func makePathsAbsolute(a *cmdutil.App, profile *client.Profile) error {
+	files := []*string{&profile.Identity, &profile.Trust, &profile.OpsSeed}
+	if profile.CA != protocol.SystemCA { // a keyword, not a path
+		files = slices.Insert(files, 0, &profile.CA)
+	}
+
+	for _, file := range files {
+		if a.IsStdin(*file) {
+			return clierr.Usagef("a profile stores file names, so its key and CA can't be read from stdin (-)")
+		}
+		if *file == "" {
+			continue
+		}
+		absolute, err := filepath.Abs(*file)
+		if err != nil {
+			return err
+		}
+		*file = absolute
+	}
 	return nil
 }
 

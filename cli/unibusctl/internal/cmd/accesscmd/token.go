@@ -90,29 +90,8 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 				return err
 			}
 
-			hasMachine := o.machine.username != ""
-			switch {
-			case hasMachine && (o.user != "" || o.forRooms):
-				return clierr.Usagef("the MACHINE argument can't be combined with --user or --rooms. To create a token that lets a machine " +
-					"user access rooms, use --rooms --user MACHINE")
-			case !hasMachine && o.machine.change.Rights != nil:
-				return clierr.Usagef("the permission flags only apply when you create a new MACHINE user along with the token. A token for an " +
-					"existing user always has that user's permissions")
-			case o.forRooms == (o.token.Account != ""): // both or neither
-				return clierr.Usagef("a login token needs either --account ACCOUNT or --rooms")
-			case o.user == "" && !hasMachine && a.Settings.Direct:
-				return clierr.Usagef("with --direct, you must specify the machine user: add --user USER")
-			}
-
-			if hasMachine {
-				o.user = string(o.machine.username)
-				o.machine.accounts = []bus.AppAccount{o.token.Account}
-			}
-			isLeaf := o.token.Leaf || o.hasMQTT
-			if isLeaf {
-				if err := o.checkLeafUsage(); err != nil {
-					return err
-				}
+			if err := o.completeAndCheck(a); err != nil {
+				return err
 			}
 			if o.dryRun {
 				return a.ReadBackend(c.Context, func(ctx context.Context, b cmdutil.Backend) error { return printTokenPlan(ctx, a, b, o) })
@@ -121,17 +100,49 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 			if err := confirmSimilarMachine(c.Context, a, o.machine.username); err != nil {
 				return err
 			}
-			if isLeaf {
+			if o.isLeaf() {
 				return runLeafTokenCreate(c.Context, a, o)
 			}
-			if err = runTokenCreate(c.Context, a, o); err == nil && hasMachine {
+			if err := runTokenCreate(c.Context, a, o); err != nil {
+				return err
+			}
+			if o.machine.username != "" {
 				printConnectionSettings(a)
 				reportUserPermissions(c.Context, a, o.user, o.machine.change.Rights, o.token.Account)
 			}
-			return err
+			return nil
 		},
 	}
 }
+
+// completeAndCheck rejects invalid combinations of flags, and makes the MACHINE argument the token's user.
+func (o *tokenCreateOptions) completeAndCheck(a *cmdutil.App) error {
+	hasMachine := o.machine.username != ""
+	switch {
+	case hasMachine && (o.user != "" || o.forRooms):
+		return clierr.Usagef("the MACHINE argument can't be combined with --user or --rooms. To create a token that lets a machine " +
+			"user access rooms, use --rooms --user MACHINE")
+	case !hasMachine && o.machine.change.Rights != nil:
+		return clierr.Usagef("the permission flags only apply when you create a new MACHINE user along with the token. A token for an " +
+			"existing user always has that user's permissions")
+	case o.forRooms == (o.token.Account != ""): // both or neither
+		return clierr.Usagef("a login token needs either --account ACCOUNT or --rooms")
+	case o.user == "" && !hasMachine && a.Settings.Direct:
+		return clierr.Usagef("with --direct, you must specify the machine user: add --user USER")
+	}
+
+	if hasMachine {
+		o.user = string(o.machine.username)
+		o.machine.accounts = []bus.AppAccount{o.token.Account}
+	}
+	if o.isLeaf() {
+		return o.checkLeafUsage()
+	}
+	return nil
+}
+
+// isLeaf reports whether the flags ask for a leaf node's token.
+func (o *tokenCreateOptions) isLeaf() bool { return o.token.Leaf || o.hasMQTT }
 
 // runTokenCreate creates a login token, and prints it or writes it to a new file. It first adds the machine user in o,
 // if there is one and it doesn't exist. A token that can't be delivered is revoked again.
@@ -314,18 +325,6 @@ const roomsLabel = "(rooms)"
 // showTokens prints login tokens in the short table for a terminal.
 func showTokens(a *cmdutil.App, tokens []bus.LoginTokenInfo) error {
 	return cmdutil.ShowList(a, tokens, table.Row{"id", "user", "account", "name", "expires", "last used"}, func(t bus.LoginTokenInfo) table.Row {
-		// For an ended token, show the reason in place of the expiry.
-		expires := cmp.Or(describeTokenEnd(t.Ended), cmdutil.ExpiresIn(a, t.End()))
-		if t.Ended == bus.TokenInterrupted { // clearer than describeTokenEnd's wording, which scripts rely on
-			expires = "user lost access"
-		}
-		if t.EndsWith != "" { // the expiry is that of the grant or the user, not the token's own
-			expires += " (" + string(t.EndsWith) + ")"
-		}
-		if t.Successor != "" && t.Ended == "" {
-			expires += " (rotated)"
-		}
-
 		lastUsed := "never"
 		switch {
 		case t.LastUsed != nil:
@@ -338,8 +337,23 @@ func showTokens(a *cmdutil.App, tokens []bus.LoginTokenInfo) error {
 		if t.Leaf {
 			name = strings.TrimSpace("(leaf node) " + name)
 		}
-		return table.Row{t.ID, t.Handle, cmp.Or(string(t.Account), roomsLabel), name, expires, lastUsed}
+		return table.Row{t.ID, t.Handle, cmp.Or(string(t.Account), roomsLabel), name, briefTokenExpiry(a, t), lastUsed}
 	})
+}
+
+// briefTokenExpiry says when a token expires or, if it has ended, why.
+func briefTokenExpiry(a *cmdutil.App, t bus.LoginTokenInfo) string {
+	expires := cmp.Or(describeTokenEnd(t.Ended), cmdutil.ExpiresIn(a, t.End()))
+	if t.Ended == bus.TokenInterrupted { // clearer than describeTokenEnd's wording, which scripts rely on
+		expires = "user lost access"
+	}
+	if t.EndsWith != "" { // the expiry is that of the grant or the user, not the token's own
+		expires += " (" + string(t.EndsWith) + ")"
+	}
+	if t.Successor != "" && t.Ended == "" {
+		expires += " (rotated)"
+	}
+	return expires
 }
 
 // describeTokenEnd says why a token has ended. It rewords the reasons whose names could suggest that the token still

@@ -68,10 +68,10 @@ func markIfConflict(err error) error {
 func waitForMachineSetup(
 	ctx context.Context, a *cmdutil.App, b cmdutil.Backend, u bus.UserDetail, account bus.AppAccount,
 ) (bus.UserDetail, error) {
-	mayBeUnfinished := func() bool {
+	mayBeUnfinished := func(u bus.UserDetail) bool {
 		return u.Status == bus.Active && len(u.Grants) == 0 && cmdutil.ClusterNow(a).Sub(u.CreatedAt) < machineSetupTimeout
 	}
-	if !mayBeUnfinished() {
+	if !mayBeUnfinished(u) {
 		return u, nil
 	}
 
@@ -81,14 +81,15 @@ func waitForMachineSetup(
 	}
 
 	a.Infof("User %s has just been added, and has no access yet. Waiting in case another command is still setting it up.", u.Handle)
-	for mayBeUnfinished() {
-		err := stream.Pause(ctx, machinePollInterval)
-		if err == nil {
-			u, err = b.User(ctx, u.NKey)
+	for mayBeUnfinished(u) {
+		if err := stream.Pause(ctx, machinePollInterval); err != nil {
+			return u, err
 		}
+		latest, err := b.User(ctx, u.NKey)
 		if err != nil {
 			return u, err
 		}
+		u = latest
 	}
 	return u, nil
 }
@@ -153,20 +154,25 @@ func createTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, 
 			WithHint("%s", setup.finishTokenMachineHint())
 	}
 
-	// Report the result.
-	accessText := "full"
-	switch permissions := m.change.Rights; {
-	case permissions == nil: // without permission flags, the default is full access
-	case permissions.IsReadOnly():
-		accessText = "read-only"
-	case permissions.Mode != bus.AccountFull:
-		accessText = "limited"
-	}
-	a.Infof("Added machine user %s, with %s access to account %s.", m.username, accessText, account)
+	a.Infof("Added machine user %s, with %s access to account %s.", m.username, summarizePermissions(m.change.Rights), account)
 	if setup.unconfirmed != nil {
 		a.WarnAlways("%v", setup.unconfirmed)
 	}
 	return nil
+}
+
+// summarizePermissions describes a new grant's permissions in one word. Without permission flags they are nil, which
+// gives full access.
+func summarizePermissions(permissions *bus.AccountRights) string {
+	switch {
+	case permissions == nil:
+		return "full"
+	case permissions.IsReadOnly():
+		return "read-only"
+	case permissions.Mode != bus.AccountFull:
+		return "limited"
+	}
+	return "full"
 }
 
 // finishTokenMachineHint returns the commands that give a half-created machine user exactly the access that was

@@ -135,7 +135,8 @@ func rotateIntoFile(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o to
 	isRepeated := localfile.Exists(o.out)
 	if isRepeated {
 		saved, _ := userfile.ReadSecret(o.out) // an unreadable file is rejected like any other
-		if o.rotation.Secret = strings.TrimSpace(string(saved)); !bus.IsSuccessorToken(o.rotation.Secret, o.id) {
+		o.rotation.Secret = strings.TrimSpace(string(saved))
+		if !bus.IsSuccessorToken(o.rotation.Secret, o.id) {
 			return bus.RotatedToken{}, bus.E(bus.Conflict, "file %s already exists, and won't be overwritten because it may hold another token", o.out).
 				WithHint("choose another path for --out, and move the new file into place afterwards")
 		}

@@ -62,35 +62,50 @@ func diagnosisFields(a *cmdutil.App, d bus.UserDiagnosis) (fields cmdutil.FieldL
 		}
 	}
 
-	// Tokens, with the valid ones first, and the newest first within each group. Ended is the reason why a token has
-	// ended, or "". So min(len(Ended), 1) is a sort key of 0 for a valid token, and 1 for any other.
-	tokens := slices.Clone(d.Tokens)
-	slices.Reverse(tokens)
-	slices.SortStableFunc(tokens, func(x, y bus.LoginTokenInfo) int { return min(len(x.Ended), 1) - min(len(y.Ended), 1) })
+	tokens := validTokensFirst(d.Tokens)
 	addTruncatedList(a, &fields, "Token", tokens, len(tokens), bus.Command("unibusctl token list --user %s", user), func(t bus.LoginTokenInfo) {
 		fields.Add("Token", describeTokenState(a, t))
 	})
 
-	// Workload logins.
 	addTruncatedList(a, &fields, "Workload", d.Workloads, len(d.Workloads), bus.Command("unibusctl workload list --user %s", user), func(w bus.WorkloadInfo) {
 		fields.Add("Workload", fmt.Sprintf("%s for %s, from issuer %s, %s", w.Name, w.Account, w.Issuer, workloadStatus(w)))
 	})
 
-	// Open connections.
-	addTruncatedList(a, &fields, "Connection", d.Connections, d.ConnectionCount, bus.Command("unibusctl conn list --user %s", user),
+	addConnectionFields(a, &fields, d)
+	return fields
+}
+
+// validTokensFirst returns the valid tokens and then the ended ones, each with the newest first.
+func validTokensFirst(oldestFirst []bus.LoginTokenInfo) []bus.LoginTokenInfo {
+	var valid, ended []bus.LoginTokenInfo
+	for _, t := range slices.Backward(oldestFirst) {
+		if t.Ended == "" {
+			valid = append(valid, t)
+		} else {
+			ended = append(ended, t)
+		}
+	}
+	return append(valid, ended...)
+}
+
+// addConnectionFields adds the lines about a user's open connections, and about their recent connection problems.
+func addConnectionFields(a *cmdutil.App, fields *cmdutil.FieldList, d bus.UserDiagnosis) {
+	user := d.User.Handle
+	addTruncatedList(a, fields, "Connection", d.Connections, d.ConnectionCount, bus.Command("unibusctl conn list --user %s", user),
 		func(c bus.ConnectionInfo) { fields.Add("Connection", describeOpenConnection(a, c)) })
 	if len(d.Missing) > 0 { // Missing lists the nodes that didn't report their connections
 		fields.Add("Connection", "unknown on "+strings.Join(d.Missing, ", ")+", which did not answer")
 	}
 
 	// Only for an application is it worth saying that there are no connections or rejected logins.
-	isApplication := d.User.Machine || len(d.Grants)+len(d.Tokens) > 0
-	if isApplication && d.ConnectionCount+len(d.Missing) == 0 {
+	isApplication := d.User.Machine || len(d.Grants) > 0 || len(d.Tokens) > 0
+	if isApplication && d.ConnectionCount == 0 && len(d.Missing) == 0 {
 		fields.Add("Connection", "none")
 	}
 	if isApplication && len(d.Refusals) == 0 {
 		fields.Add("Refused", "never since "+wording.FormatTime(&d.KnownSince))
 	}
+
 	// Choose the disconnects to show: all unexpected ones. For an application, also show the latest (the first in the
 	// list) even if it was routine, because it says why the application is not connected.
 	var disconnects []bus.ConnectionEvent
@@ -104,14 +119,13 @@ func diagnosisFields(a *cmdutil.App, d bus.UserDiagnosis) (fields cmdutil.FieldL
 	// counts the older ones left out. explained keeps the same advice from being printed twice.
 	explained := map[bus.Explanation]bool{}
 	for _, events := range [][]bus.ConnectionEvent{d.Stalls, d.Refusals, disconnects} {
-		addTruncatedList(a, &fields, "Earlier", events, len(events), bus.Command("unibusctl conn problems --user %s --since 7d", user),
-			func(e bus.ConnectionEvent) { cmdutil.AddEvent(a, &fields, e, explained) })
+		addTruncatedList(a, fields, "Earlier", events, len(events), bus.Command("unibusctl conn problems --user %s --since 7d", user),
+			func(e bus.ConnectionEvent) { cmdutil.AddEvent(a, fields, e, explained) })
 	}
 
 	if isApplication {
 		fields.Add("Violations", a.CompleteCommands(bus.Command("see unibusctl logs --user %s", user)))
 	}
-	return fields
 }
 
 // addTruncatedList calls add for the first few items, or for all with --verbose. If that is fewer than total, it adds a

@@ -9,6 +9,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/lists"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/join"
 	"unibus.internal/internal/control/record"
@@ -67,16 +68,28 @@ func userFields(a *cmdutil.App, u bus.UserDetail, quota *record.Quota) (fields c
 		fields.Add("Groups", formatSSOGroups(u.Account))
 	}
 
+	addUserAccessFields(a, &fields, u)
+
+	if quota != nil && quota.Rooms.Limit > 0 {
+		fields.Add("Room quota", formatQuotaUsage(quota.Rooms, "rooms")+", "+formatQuotaUsage(inMiB(quota.Reserved), "MiB reserved"))
+		fields.Add("File quota", formatQuotaUsage(inMiB(quota.Stored), "MiB"))
+		fields.Add("Rate limit", formatQuotaUsage(quota.Changes, "changes a day"))
+	}
+	return fields
+}
+
+// addUserAccessFields adds the lines about a user's rooms, accounts and invitations.
+func addUserAccessFields(a *cmdutil.App, fields *cmdutil.FieldList, u bus.UserDetail) {
 	// Rooms without an expiry or topic limits share a line.
 	isPlain := func(g bus.RoomGrant) bool { return describeRoomLimits(g) == "" }
-	plainRooms := slices.DeleteFunc(slices.Clone(u.Rooms), func(g bus.RoomGrant) bool { return !isPlain(g) })
+	plainRooms := lists.Filter(u.Rooms, isPlain)
 	fields.Add("Rooms", cmdutil.JoinEach(plainRooms, func(g bus.RoomGrant) string { return fmt.Sprintf("%s (%s)", g.Room, g.Role) }))
 	for _, g := range slices.DeleteFunc(slices.Clone(u.Rooms), isPlain) {
 		fields.Add("Room", fmt.Sprintf("%s: %s, %s", g.Room, g.Role, describeRoomLimits(g)))
 	}
 
 	for _, g := range u.Grants {
-		addGrantFields(&fields, g)
+		addGrantFields(fields, g)
 	}
 	for _, l := range u.GroupLimits {
 		fields.Add("Account", string(l.Account)+": "+describeGroupLimit(l))
@@ -91,14 +104,6 @@ func userFields(a *cmdutil.App, u bus.UserDetail, quota *record.Quota) (fields c
 	}
 	fields.Add("Auto-accepts", cmdutil.JoinEach(u.Consent.Users, func(k bus.UserKey) string { return "user " + cmdutil.ShortKey(k.NKey()) }))
 	fields.Add("Auto-accepts", cmdutil.JoinEach(u.Consent.Rooms, func(id bus.RoomID) string { return "room " + string(id) }))
-
-	// A shift of 20 converts bytes to MiB.
-	if quota != nil && quota.Rooms.Limit > 0 {
-		fields.Add("Room quota", formatQuotaUsage(quota.Rooms, 0, "rooms")+", "+formatQuotaUsage(quota.Reserved, 20, "MiB reserved"))
-		fields.Add("File quota", formatQuotaUsage(quota.Stored, 20, "MiB"))
-		fields.Add("Rate limit", formatQuotaUsage(quota.Changes, 0, "changes a day"))
-	}
-	return fields
 }
 
 // describeRoomLimits describes the expiry and topic limits of a user's role in a room. It returns "" if there are none.

@@ -102,7 +102,8 @@ func runWorkloadCreate(ctx context.Context, a *cmdutil.App, ref workloadRef, rul
 	var inboxPrefix string
 	err := a.MakeChange(ctx, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
 		change, err := b.SetWorkloadLogin(ctx, ref.user, ref.name, rule, replace)
-		if created = change.Workload; created != nil {
+		created = change.Workload
+		if created != nil {
 			inboxPrefix = lookUpInboxPrefix(ctx, b, ref.user, created.Account)
 		}
 		return change, err
