@@ -168,38 +168,9 @@ func previewInvite(a *cmdutil.App, invite bus.NewInvite, accounts invitedAccount
 	return previews, nil
 }
 
-// printInvitePlan prints what "invite create" would do, for --dry-run. It checks that the rooms and accounts exist,
-// and that no user has the username.
+// printInvitePlan prints what "invite create" would do, for --dry-run.
 func printInvitePlan(ctx context.Context, a *cmdutil.App, invite bus.NewInvite, previews []bus.AccessPreview) error {
-	wanted := machineAccess{username: invite.Handle}
-	if invite.Reusable == nil { // a reusable invite may be created before its accounts
-		for _, granted := range invite.Accounts {
-			wanted.accounts = append(wanted.accounts, granted.Account)
-		}
-	}
-	err := a.ReadBackend(ctx, func(ctx context.Context, b cmdutil.Backend) error {
-		if !a.Settings.Direct { // with --direct, the caller is an operator and has no user
-			if me, err := b.Me(ctx); err != nil || me.Role != bus.Admin {
-				return cmp.Or[error](err, bus.E(bus.Forbidden, "only an admin may create an invite").WithHint("unibusctl whoami"))
-			}
-		}
-
-		if invite.Handle != "" {
-			switch u, err := b.User(ctx, string(invite.Handle)); {
-			case err == nil:
-				return bus.E(bus.Conflict, "user %s exists already", u.Handle).WithHint("unibusctl user show %s", u.Handle)
-			case bus.CodeOf(err) != bus.NotFound:
-				return err
-			}
-		}
-
-		for _, invited := range invite.Rooms {
-			if _, err := b.Room(ctx, invited.Room); err != nil {
-				return err
-			}
-		}
-		return wanted.checkAccounts(ctx, b)
-	})
+	err := a.ReadBackend(ctx, func(ctx context.Context, b cmdutil.Backend) error { return checkInvite(ctx, a, b, invite) })
 	if err != nil {
 		return err
 	}
@@ -209,4 +180,42 @@ func printInvitePlan(ctx context.Context, a *cmdutil.App, invite bus.NewInvite, 
 		details = append(details, fmt.Sprintf("All access expires %s after joining", wording.FormatDuration(invite.Access)))
 	}
 	return cmdutil.PrintAccessPlan(a, "create an invite that is valid for "+wording.FormatDuration(invite.TTL), details, previews...)
+}
+
+// checkInvite checks that the caller may create an invite, that no user has its username, and that its rooms and accounts
+// exist.
+func checkInvite(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, invite bus.NewInvite) error {
+	if !a.Settings.Direct { // with --direct, the caller is an operator and has no user
+		me, err := b.Me(ctx)
+		if err != nil {
+			return err
+		}
+		if me.Role != bus.Admin {
+			return bus.E(bus.Forbidden, "only an admin may create an invite").WithHint("unibusctl whoami")
+		}
+	}
+
+	if invite.Handle != "" {
+		u, err := b.User(ctx, string(invite.Handle))
+		if err == nil {
+			return bus.E(bus.Conflict, "user %s exists already", u.Handle).WithHint("unibusctl user show %s", u.Handle)
+		}
+		if bus.CodeOf(err) != bus.NotFound {
+			return err
+		}
+	}
+
+	for _, invited := range invite.Rooms {
+		if _, err := b.Room(ctx, invited.Room); err != nil {
+			return err
+		}
+	}
+
+	wanted := machineAccess{username: invite.Handle}
+	if invite.Reusable == nil { // a reusable invite may be created before its accounts
+		for _, granted := range invite.Accounts {
+			wanted.accounts = append(wanted.accounts, granted.Account)
+		}
+	}
+	return wanted.checkAccounts(ctx, b)
 }

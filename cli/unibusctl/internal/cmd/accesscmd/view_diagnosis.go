@@ -36,8 +36,13 @@ func printDiagnosedUser(a *cmdutil.App, u bus.UserDetail, diagnosis bus.UserDiag
 		return a.PrintFields(diagnosisFields(a, diagnosis))
 	}
 
-	// A pipe. Report missing replies, rejected logins, disconnects of a slow consumer, and unexpected disconnects of a
-	// leaf node, if they are recent.
+	noteRecentProblems(a, diagnosis)
+	return nil
+}
+
+// noteRecentProblems reports on stderr a user's recent missing replies, rejected logins, disconnects of a slow consumer,
+// and unexpected disconnects of a leaf node.
+func noteRecentProblems(a *cmdutil.App, diagnosis bus.UserDiagnosis) {
 	for _, event := range slices.Concat(diagnosis.Stalls, diagnosis.Refusals, diagnosis.Disconnects) {
 		isLeafLink := slices.ContainsFunc(diagnosis.Tokens, func(t bus.LoginTokenInfo) bool { return t.Leaf && t.ID == event.Token })
 		losesMessages := event.Reason == "slow_consumer" || event.Reason == bus.NoRepliesReason
@@ -46,7 +51,6 @@ func printDiagnosedUser(a *cmdutil.App, u bus.UserDetail, diagnosis bus.UserDiag
 			a.Infof("%s", wording.OneLine(fmt.Sprintf("%s: %s. %s %s", cmdutil.EventLabel(event), cmdutil.DescribeEvent(a, event), event.Advice, event.Next)))
 		}
 	}
-	return nil
 }
 
 // diagnosisFields returns the labeled lines that "user show" prints to help find out why a user can't connect. Long

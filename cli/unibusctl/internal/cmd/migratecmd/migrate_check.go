@@ -55,7 +55,8 @@ func runMigrateCheck(ctx context.Context, a *cmdutil.App, sides streamcopy.Sides
 	check.Users, err = cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (streamcopy.Users, error) {
 		return streamcopy.FindUsers(ctx, b, sides.Account, selfKey)
 	})
-	if err != nil { // the streams are still worth showing, for example to someone who isn't an admin
+	hasUsers := err == nil
+	if !hasUsers { // the streams are still worth showing, for example to someone who isn't an admin
 		a.WarnAlways("cannot tell which users have connected: %v", err)
 		check.Users = streamcopy.Users{Users: []streamcopy.User{}, Partial: true}
 	}
@@ -74,7 +75,7 @@ func runMigrateCheck(ctx context.Context, a *cmdutil.App, sides streamcopy.Sides
 		a.Infof("This check compared the message counts, the first and last message of each stream, and the consumers' positions.")
 	}
 
-	if err == nil { // the users could be listed
+	if hasUsers {
 		printUserConnections(a, check.Users)
 	}
 	return diffErr

@@ -126,6 +126,9 @@ func readTemplate(file string) (string, error) {
 		return "", bus.E(bus.Invalid, "cannot use the template: the file is not in UTF-8: convert it and try again")
 	}
 
+	if !utf8.Valid(text) {
+		return "", bus.E(bus.Invalid, "cannot use the template: the file is not in UTF-8: convert it and try again")
+	}
 	if len(bytes.TrimSpace(text)) == 0 {
 		return "", bus.E(bus.Invalid, "the template %s is empty", file).WithHint("omit --template to use the default message format")
 	}
@@ -150,28 +153,37 @@ func runHookCreate(ctx context.Context, a *cmdutil.App, o hookOptions, newHook b
 
 	return issueHookSecret(ctx, a, o, func(ctx context.Context, b cmdutil.Backend) (bus.HookCreated, error) {
 		ttl, err := o.lifetime(ctx, a, b) // nil without --expires
+		if err != nil {
+			return bus.HookCreated{}, err
+		}
 		if ttl != nil {
 			newHook.TTL = *ttl
 		}
-		if err = cmp.Or(err, newHook.Validate()); err != nil {
+		if err := newHook.Validate(); err != nil {
 			return bus.HookCreated{}, err
 		}
 
 		created, err := b.CreateHook(ctx, o.room, newHook)
-
-		// A hook can't outlast its creator's access, so say if it expires more than a minute sooner than requested. A
-		// TTL of 0 asks for no expiry.
-		expiresAt := created.Hook.ExpiresAt
-		isCutShort := expiresAt != nil && (newHook.TTL == 0 || cmdutil.ClusterNow(a).Add(newHook.TTL-time.Minute).After(*expiresAt))
-		if err == nil && isCutShort {
-			a.Infof("the hook expires with your own access, at %s. To keep it working longer, ask a room owner with "+
-				"permanent access to renew it", wording.FormatTime(expiresAt))
+		if err != nil {
+			return created, err
 		}
-		if err == nil && newHook.Expect > 0 {
-			a.Infof("from now on, an alert fires in room %s whenever the hook sends nothing for %s", o.room, bus.BriefDuration(newHook.Expect))
-		}
-		return created, err
+		noteHookTerms(a, o.room, newHook, created.Hook.ExpiresAt)
+		return created, nil
 	})
+}
+
+// noteHookTerms says if a new webhook expires sooner than requested, and if its silence will fire an alert.
+func noteHookTerms(a *cmdutil.App, room bus.RoomID, newHook bus.NewHook, expiresAt *time.Time) {
+	// A hook can't outlast its creator's access, so say if it expires more than a minute sooner than requested. A
+	// TTL of 0 asks for no expiry.
+	isCutShort := expiresAt != nil && (newHook.TTL == 0 || cmdutil.ClusterNow(a).Add(newHook.TTL-time.Minute).After(*expiresAt))
+	if isCutShort {
+		a.Infof("the hook expires with your own access, at %s. To keep it working longer, ask a room owner with "+
+			"permanent access to renew it", wording.FormatTime(expiresAt))
+	}
+	if newHook.Expect > 0 {
+		a.Infof("from now on, an alert fires in room %s whenever the hook sends nothing for %s", room, bus.BriefDuration(newHook.Expect))
+	}
 }
 
 func hookRenewCommand(a *cmdutil.App) *cli.Command {
@@ -236,27 +248,30 @@ func hookListCommand(a *cmdutil.App) *cli.Command {
 			}
 
 			return term.PrintRows(&a.Console, map[string]any{"hooks": hooks}, hooks,
-				table.Row{"room", "name", "topic", "expires", "secret seen by", "old secret ends"}, func(h bus.HookInfo) table.Row {
-					seenBy := []string{}
-					expires := wording.FormatTime(h.ExpiresAt)
-					topic := h.Topic
-					if h.Reads { // a read token has no topic
-						topic = "(reads the room)"
-					}
-					for _, s := range h.Secrets {
-						seenBy = append(seenBy, cmp.Or(string(s.Handle), s.SeenBy))
-					}
-
-					renewCommand := bus.Command("unibusctl hook renew %s %s", h.Room, h.Name)
-					if len(h.Secrets) == 0 { // all of the hook's secrets have expired
-						expires = "expired: " + renewCommand
-					} else if h.Stopped { // a read token stops working when the user who saw its secret loses access
-						expires = "stopped, because who has seen the secret has lost the room: " + renewCommand
-					}
-					return table.Row{h.Room, h.Name, topic, expires, strings.Join(seenBy, ", "), wording.FormatTime(record.OldSecretEnd(h))}
-				})
+				table.Row{"room", "name", "topic", "expires", "secret seen by", "old secret ends"}, hookRow)
 		},
 	}
+}
+
+// hookRow returns a webhook's row in the full table.
+func hookRow(h bus.HookInfo) table.Row {
+	seenBy := []string{}
+	expires := wording.FormatTime(h.ExpiresAt)
+	topic := h.Topic
+	if h.Reads { // a read token has no topic
+		topic = "(reads the room)"
+	}
+	for _, s := range h.Secrets {
+		seenBy = append(seenBy, cmp.Or(string(s.Handle), s.SeenBy))
+	}
+
+	renewCommand := bus.Command("unibusctl hook renew %s %s", h.Room, h.Name)
+	if len(h.Secrets) == 0 { // all of the hook's secrets have expired
+		expires = "expired: " + renewCommand
+	} else if h.Stopped { // a read token stops working when the user who saw its secret loses access
+		expires = "stopped, because who has seen the secret has lost the room: " + renewCommand
+	}
+	return table.Row{h.Room, h.Name, topic, expires, strings.Join(seenBy, ", "), wording.FormatTime(record.OldSecretEnd(h))}
 }
 
 // secretFiles returns the paths of the files that --out writes: for the secret, for its HTTP header and, if the hook is

@@ -95,10 +95,14 @@ func readDeadLetters(ctx context.Context, api *client.Client, room bus.RoomID, n
 			page.DeadLetters = append(result.DeadLetters, page.DeadLetters...)
 		}
 
-		// The extended page becomes the result. Stop after an error, after the last page (Next is 0), or at the limit.
-		// A limit of 0 matches only while the result is empty.
-		if result = page; err != nil || result.Next == 0 || len(result.DeadLetters) == limit {
+		result = page
+		if err != nil {
 			return result, err
+		}
+
+		isLastPage := result.Next == 0
+		if isLastPage || len(result.DeadLetters) == limit { // a limit of 0 matches only while the result is empty
+			return result, nil
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 )
@@ -32,20 +33,25 @@ func roomInheritCommand(a *cmdutil.App) *cli.Command {
 				if err != nil {
 					return err
 				}
-				if a.JSON {
-					return errors.Join(a.Print(map[string]any{"rooms": results}, nil), cmdutil.FirstRetryableError(results))
-				}
-
-				if len(results) == 0 {
-					return a.Printf("%s", cmdutil.FormatWhat(a, fmt.Sprintf("already_so: %s has no key of an encrypted room that you do not have", oldKey.Key().NKey())))
-				}
-				for _, r := range results {
-					if err := a.Printf("%s", cmdutil.DescribeInheritResult(r)); err != nil {
-						return err
-					}
-				}
-				return cmdutil.FirstRetryableError(results)
+				return printInheritedRooms(a, results, oldKey.Key())
 			})
 		},
 	}
+}
+
+// printInheritedRooms prints what became of each encrypted room of oldKey. It returns an error if a room needs another try.
+func printInheritedRooms(a *cmdutil.App, results []client.InheritResult, oldKey bus.UserKey) error {
+	if a.JSON {
+		return errors.Join(a.Print(map[string]any{"rooms": results}, nil), cmdutil.FirstRetryableError(results))
+	}
+
+	if len(results) == 0 {
+		return a.Printf("%s", cmdutil.FormatWhat(a, fmt.Sprintf("already_so: %s has no key of an encrypted room that you do not have", oldKey.NKey())))
+	}
+	for _, r := range results {
+		if err := a.Printf("%s", cmdutil.DescribeInheritResult(r)); err != nil {
+			return err
+		}
+	}
+	return cmdutil.FirstRetryableError(results)
 }

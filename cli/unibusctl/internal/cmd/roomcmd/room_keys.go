@@ -136,30 +136,10 @@ func roomCheckCommand(a *cmdutil.App) *cli.Command {
 // runRoomCheck checks whether an encrypted room needs a new key, and reports the result with a Nagios exit code. If
 // onlyRoom is empty, it checks all of the user's active encrypted rooms.
 func runRoomCheck(ctx context.Context, a *cmdutil.App, onlyRoom bus.RoomID) error {
-	statuses := []client.RoomKeyStatus{}
-	err := cmdutil.WithKeys(ctx, a, func(ctx context.Context, keys *client.Keys, api *client.Client) error {
-		rooms := []bus.RoomID{onlyRoom}
-		if onlyRoom == "" {
-			rooms = nil
-			infos, err := api.AllRooms(ctx, bus.RoomQuery{})
-			if err != nil {
-				return err
-			}
-			for _, r := range infos {
-				if r.Encrypted && r.Status == bus.RoomActive {
-					rooms = append(rooms, r.Room)
-				}
-			}
-		}
-
-		for _, id := range rooms {
-			s, err := keys.RoomStatus(ctx, id)
-			if err != nil {
-				return err
-			}
-			statuses = append(statuses, s)
-		}
-		return nil
+	var statuses []client.RoomKeyStatus
+	err := cmdutil.WithKeys(ctx, a, func(ctx context.Context, keys *client.Keys, api *client.Client) (err error) {
+		statuses, err = readKeyStatuses(ctx, keys, api, onlyRoom)
+		return err
 	})
 	if bus.CodeOf(err) == bus.Unavailable {
 		return &diag.CheckResult{Code: int(diag.Unknown), Line: "UNKNOWN: " + wording.OneLine(err.Error())}
@@ -168,30 +148,57 @@ func runRoomCheck(ctx context.Context, a *cmdutil.App, onlyRoom bus.RoomID) erro
 		return err
 	}
 
-	// The exit code is that of the worst finding: 0 OK, 1 WARNING or 2 CRITICAL.
-	code := 0
-	var findings []string
-	addFinding := func(severity int, format string, args ...any) {
-		code = max(code, severity)
-		findings = append(findings, fmt.Sprintf(format, args...))
+	severity, summary := assessRoomKeys(statuses)
+	label := map[diag.Severity]string{diag.OK: "OK", diag.Warning: "WARNING", diag.Critical: "CRITICAL"}[severity]
+	return a.ReportCheck(map[string]any{"rooms": statuses}, int(severity), label+": "+wording.OneLine(summary))
+}
+
+// readKeyStatuses returns the key status of onlyRoom or, if that is empty, of all the user's active encrypted rooms.
+func readKeyStatuses(ctx context.Context, keys *client.Keys, api *client.Client, onlyRoom bus.RoomID) ([]client.RoomKeyStatus, error) {
+	if onlyRoom != "" {
+		status, err := keys.RoomStatus(ctx, onlyRoom)
+		return []client.RoomKeyStatus{status}, err
 	}
 
+	rooms, err := api.AllRooms(ctx, bus.RoomQuery{})
+	if err != nil {
+		return nil, err
+	}
+	statuses := []client.RoomKeyStatus{}
+	for _, r := range rooms {
+		if !r.Encrypted || r.Status != bus.RoomActive {
+			continue
+		}
+		status, err := keys.RoomStatus(ctx, r.Room)
+		if err != nil {
+			return nil, err
+		}
+		statuses = append(statuses, status)
+	}
+	return statuses, nil
+}
+
+// assessRoomKeys returns the severity of the worst finding about the rooms' keys, and a summary of all findings.
+func assessRoomKeys(statuses []client.RoomKeyStatus) (worst diag.Severity, summary string) {
+	var findings []string
 	for _, status := range statuses {
 		switch {
 		case status.RekeyRequired:
-			addFinding(2, "%s needs another key (%s)", status.Room, formatRekeyReasons(status))
+			worst = diag.Critical
+			findings = append(findings, fmt.Sprintf("%s needs another key (%s)", status.Room, formatRekeyReasons(status)))
 		case len(status.Waiting) > 0:
-			addFinding(1, "in %s %d wait to be admitted", status.Room, len(status.Waiting))
+			worst = max(worst, diag.Warning)
+			findings = append(findings, fmt.Sprintf("in %s %d wait to be admitted", status.Room, len(status.Waiting)))
 		case len(status.Appointed) > 0:
-			addFinding(1, "%s has an owner whom an admin has appointed", status.Room)
+			worst = max(worst, diag.Warning)
+			findings = append(findings, fmt.Sprintf("%s has an owner whom an admin has appointed", status.Room))
 		}
 	}
-	if len(findings) == 0 {
-		addFinding(0, "%d encrypted rooms", len(statuses))
-	}
 
-	return a.ReportCheck(map[string]any{"rooms": statuses}, code,
-		[]string{"OK", "WARNING", "CRITICAL"}[code]+": "+wording.OneLine(strings.Join(findings, "; ")))
+	if len(findings) == 0 {
+		return diag.OK, fmt.Sprintf("%d encrypted rooms", len(statuses))
+	}
+	return worst, strings.Join(findings, "; ")
 }
 
 // formatRekeyReasons lists why a room needs a new key. A reason that concerns a user begins with the start of that

@@ -26,6 +26,8 @@ func (o roomAddOptions) checkOmittedRole(members []bus.MemberInfo, user string, 
 	former := findFormerMember(members, user)
 	isTemporarilyPromoted := current.ExpiresAt != nil && current.Afterwards != "" // Afterwards is the permanent role to return to
 	hasEnded := current.Status == "" && former.Status != ""
+	extendsPromotion := isTemporarilyPromoted && o.expires != nil && (newExpiry == nil || newExpiry.After(*current.ExpiresAt))
+
 	switch {
 	case hasEnded && changesTopics:
 		// Suggest the lowest role that fits the topics, because the user's last role may have been a temporary one.
@@ -41,7 +43,7 @@ func (o roomAddOptions) checkOmittedRole(members []bus.MemberInfo, user string, 
 			user, former.Role, o.room, o.role).
 			WithHint("for their former role: unibusctl room add %s %s %s; to allow that: unibusctl room add %s %s %s",
 				o.room, user, o.flagsWithRole(former.Role, newExpiry), o.room, user, o.flagsWithRole(o.role, newExpiry))
-	case changesTopics && isTemporarilyPromoted && o.expires != nil && (newExpiry == nil || newExpiry.After(*current.ExpiresAt)):
+	case changesTopics && extendsPromotion:
 		expires := "never"
 		if newExpiry != nil {
 			expires = newExpiry.UTC().Format(time.RFC3339)

@@ -277,10 +277,10 @@ func checkUsersExist(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id 
 	isAdd := strings.HasSuffix(a.Command, " add")
 	for _, user := range users {
 		// A current or former member needs no lookup, except that only active users can be added.
-		if slices.ContainsFunc(members,
-			func(m bus.MemberInfo) bool {
-				return cmdutil.MemberMatches(m, user) && (!isAdd || m.UserStatus == bus.Active)
-			}) {
+		isKnown := slices.ContainsFunc(members, func(m bus.MemberInfo) bool {
+			return cmdutil.MemberMatches(m, user) && (!isAdd || m.UserStatus == bus.Active)
+		})
+		if isKnown {
 			continue
 		}
 

@@ -186,14 +186,7 @@ func roomPipeCommand(a *cmdutil.App) *cli.Command {
 			&cli.StringFlag{Name: "queue", Usage: "join queue `GROUP`, so that only one of its " +
 				"responders gets each request", Destination: &responder.Queue},
 		},
-		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&rooms, func(s string) (r messaging.PipeRoom, err error) {
-			name, from, _ := strings.Cut(s, "@")
-			if r.Room, err = bus.ParseRoomID(name); err != nil {
-				return r, err
-			}
-			r.From, err = a.ParseFrom(cmp.Or(from, "now"))
-			return r, err
-		})),
+		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&rooms, func(s string) (messaging.PipeRoom, error) { return parsePipeRoom(a, s) })),
 		Action: func(c *cli.Context) error {
 			if !a.JSON {
 				return &clierr.UsageError{
@@ -208,6 +201,17 @@ func roomPipeCommand(a *cmdutil.App) *cli.Command {
 			return WithMessagingSession(a, func(session *messaging.Session) error { return session.Pipe(c.Context, rooms, responder) })
 		},
 	}
+}
+
+// parsePipeRoom parses an argument of the form ROOM or ROOM@FROM.
+func parsePipeRoom(a *cmdutil.App, arg string) (messaging.PipeRoom, error) {
+	name, fromText, _ := strings.Cut(arg, "@")
+	room, err := bus.ParseRoomID(name)
+	if err != nil {
+		return messaging.PipeRoom{}, err
+	}
+	from, err := a.ParseFrom(cmp.Or(fromText, "now"))
+	return messaging.PipeRoom{Room: room, From: from}, err
 }
 
 func roomHistoryCommand(a *cmdutil.App) *cli.Command {

@@ -69,21 +69,12 @@ func runRoomMove(ctx context.Context, a *cmdutil.App, from, to bus.RoomID) error
 		return clierr.Usagef("ROOM and NEW are the same room: specify a different room as NEW")
 	}
 
-	var move roomMove
-	if err := a.ReadBackend(ctx, func(ctx context.Context, b cmdutil.Backend) (err error) {
-		if move.from, err = roomWithAllMembers(ctx, b, from); err != nil {
-			return err
-		}
-		if move.to, err = roomWithAllMembers(ctx, b, to); err != nil || a.Settings.Direct { // with --direct, the caller is an operator and has no user record
-			return err
-		}
-		me, err := b.Me(ctx)
-		move.caller = me.UserInfo
-		return err
-	}); err != nil {
+	move, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (roomMove, error) {
+		return loadRoomMove(ctx, a, b, from, to)
+	})
+	if err != nil {
 		return err
 	}
-
 	if err := move.check(a.Settings.Direct); err != nil {
 		return err
 	}
@@ -96,9 +87,10 @@ func runRoomMove(ctx context.Context, a *cmdutil.App, from, to bus.RoomID) error
 		if grant.Role == "" {
 			continue // nothing to copy
 		}
-		if err := changeMembers(ctx, a, to, []string{m.NKey}, func(ctx context.Context, b cmdutil.Backend, user string) (bus.Change, error) {
+		addToNewRoom := func(ctx context.Context, b cmdutil.Backend, user string) (bus.Change, error) {
 			return addMember(ctx, a, b, to, user, grant)
-		}); err != nil {
+		}
+		if err := changeMembers(ctx, a, to, []string{m.NKey}, addToNewRoom); err != nil {
 			return err
 		}
 	}
@@ -108,6 +100,25 @@ func runRoomMove(ctx context.Context, a *cmdutil.App, from, to bus.RoomID) error
 	}
 	a.Infof("room %s stays open until you run: %s", from, bus.Command("unibusctl room archive %s", from))
 	return move.announce(ctx, a)
+}
+
+// loadRoomMove reads both rooms of a move, and the user who makes it.
+func loadRoomMove(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, from, to bus.RoomID) (move roomMove, err error) {
+	move.from, err = roomWithAllMembers(ctx, b, from)
+	if err != nil {
+		return move, err
+	}
+	move.to, err = roomWithAllMembers(ctx, b, to)
+	if err != nil {
+		return move, err
+	}
+
+	if a.Settings.Direct { // the caller is an operator and has no user record
+		return move, nil
+	}
+	me, err := b.Me(ctx)
+	move.caller = me.UserInfo
+	return move, err
 }
 
 // check rejects the move unless the caller may change the old room's description. That is the last step of a move, and
@@ -146,35 +157,44 @@ func (r roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGr
 	}
 
 	grant, skipReason := grantAfterMove(m)
+	if skipReason == "" {
+		if coversGrant(inNewRoom, grant) {
+			return bus.MemberGrant{}, ""
+		}
+		skipReason = r.reasonNotToAdd(m, inNewRoom, direct)
+	}
+	if skipReason != "" {
+		return bus.MemberGrant{}, fmt.Sprintf("%s is not taken along to the new room: %s", m.DisplayName(), skipReason)
+	}
+
+	// The copy of a permanent role is meant to outlast a temporary or single sign-on membership in the new room.
+	grant.Replace = grant.ExpiresAt == nil && (inNewRoom.ExpiresAt != nil || inNewRoom.ByGroup)
+
+	if m.Afterwards != "" { // Afterwards is the permanent role behind a temporary one
+		return grant, fmt.Sprintf("%s becomes %s: their temporary role %s is not copied", m.DisplayName(), grant.Role, m.Role)
+	}
+	return grant, ""
+}
+
+// reasonNotToAdd says why member m of the old room can't be added to the new room, or returns "" if they can. inNewRoom is
+// their membership there, or zero if they never had one.
+func (r roomMove) reasonNotToAdd(m, inNewRoom bus.MemberInfo, direct bool) string {
 	status := userStatusOf(m)
 
 	// Only an admin or operator may add a user who isn't active, and never to an encrypted room, because nobody can
 	// give such a user the room's key.
 	mayAddInactive := !r.to.Encrypted && (direct || r.caller.Role == bus.Admin)
 	switch {
-	case skipReason != "": // already skipped
-	case coversGrant(inNewRoom, grant):
-		return bus.MemberGrant{}, ""
 	case inNewRoom.Status == bus.Removed || inNewRoom.Status == bus.Declined: // a repeated move must not undo that
-		skipReason = fmt.Sprintf("they have left room %s, or were removed", r.to.Room)
+		return fmt.Sprintf("they have left room %s, or were removed", r.to.Room)
 	case m.Topics != nil && r.to.Encrypted:
-		skipReason = "they are limited to some topics, which an encrypted room does not allow"
+		return "they are limited to some topics, which an encrypted room does not allow"
 	case m.Topics != nil && inNewRoom.Status != "" && !inNewRoom.Topics.Equal(m.Topics): // the move must not change existing topic limits
-		skipReason = fmt.Sprintf("they have other topics in room %s, and those limits were kept", r.to.Room)
+		return fmt.Sprintf("they have other topics in room %s, and those limits were kept", r.to.Room)
 	case status != string(bus.Active) && !mayAddInactive:
-		skipReason = "they are " + status
+		return "they are " + status
 	}
-
-	// The copy of a permanent role is meant to outlast a temporary or single sign-on membership in the new room.
-	grant.Replace = grant.ExpiresAt == nil && (inNewRoom.ExpiresAt != nil || inNewRoom.ByGroup)
-
-	switch {
-	case skipReason == "" && m.Afterwards != "": // Afterwards is the permanent role behind a temporary one
-		return grant, fmt.Sprintf("%s becomes %s: their temporary role %s is not copied", m.DisplayName(), grant.Role, m.Role)
-	case skipReason == "":
-		return grant, ""
-	}
-	return bus.MemberGrant{}, fmt.Sprintf("%s is not taken along to the new room: %s", m.DisplayName(), skipReason)
+	return ""
 }
 
 // coversGrant reports whether m's membership or invitation already gives at least grant's role for at least as long.

@@ -137,37 +137,12 @@ func (p *pagerCommand) configure(a *cmdutil.App, c *cli.Context) error {
 		return err
 	}
 
-	getVariable := func(name string) string {
-		if line, isInFile := file[name]; isInFile || p.envFile == "" { // without an --env-file, the value is always ""
-			return line.Value
-		}
-
-		// The --env-file lacks the variable, so try the environment. A Kubernetes Secret keeps the line feed of its
-		// file.
-		return strings.TrimRight(a.Getenv(name), "\r\n")
-	}
-
-	// Parse each setting into its field of p. If a bad value came from a variable, the error names that variable.
+	getVariable := func(name string) string { return p.lookUpVariable(a, file, name) }
 	for _, spec := range p.settings() {
-		value := c.String(spec.flag)
-		sourceVariable := "" // empty unless the value comes from a variable
-		if !c.IsSet(spec.flag) && getVariable(spec.variable) != "" {
-			value = getVariable(spec.variable)
-			sourceVariable = spec.variable
-		}
-
-		if value = cmp.Or(value, spec.defaultValue); value == "" {
-			continue
-		}
-		err := spec.parse(c, value)
-		if err != nil && sourceVariable != "" {
-			return file.invalidValueError(sourceVariable, err)
-		}
-		if err != nil {
+		if err := parsePagerSetting(c, spec, file, getVariable(spec.variable)); err != nil {
 			return err
 		}
 	}
-
 	if p.Room == "" && getVariable("ROOM") != "" {
 		if p.Room, err = bus.ParseRoomID(getVariable("ROOM")); err != nil {
 			return file.invalidValueError("ROOM", err)
@@ -176,12 +151,51 @@ func (p *pagerCommand) configure(a *cmdutil.App, c *cli.Context) error {
 
 	p.warnUnknownVariables(a, file) // first, because a misspelled name may cause one of the errors below
 
-	user := getVariable("NTFY_USER")
-	password := getVariable("NTFY_PASSWORD")
-	token := getVariable("NTFY_TOKEN")
+	if err := p.checkCombination(); err != nil {
+		return err
+	}
+	if err := p.setNtfyLogin(a, c, getVariable); err != nil {
+		return err
+	}
 
-	// The first five cases reject invalid combinations of settings. The last three deal with the login to the ntfy
-	// server.
+	// Pass the file's variables to the --exec command, which may need secrets of its own.
+	for _, name := range slices.Sorted(maps.Keys(file)) {
+		p.Forwarder.Environ = append(p.Forwarder.Environ, name+"="+file[name].Value)
+	}
+	return nil
+}
+
+// lookUpVariable returns a variable from file, the contents of the --env-file, or else from the environment. Without an
+// --env-file, it always returns "".
+func (p *pagerCommand) lookUpVariable(a *cmdutil.App, file pagerFile, name string) string {
+	if p.envFile == "" {
+		return ""
+	}
+	if line, isInFile := file[name]; isInFile {
+		return line.Value
+	}
+	return strings.TrimRight(a.Getenv(name), "\r\n") // a Kubernetes Secret keeps the line feed of its file
+}
+
+// parsePagerSetting parses one setting from its flag, or else from variableValue, or else from its default. If a bad
+// value came from a variable, the error names that variable.
+func parsePagerSetting(c *cli.Context, spec pagerSetting, file pagerFile, variableValue string) error {
+	if !c.IsSet(spec.flag) && variableValue != "" {
+		if err := spec.parse(c, variableValue); err != nil {
+			return file.invalidValueError(spec.variable, err)
+		}
+		return nil
+	}
+
+	value := cmp.Or(c.String(spec.flag), spec.defaultValue)
+	if value == "" {
+		return nil
+	}
+	return spec.parse(c, value)
+}
+
+// checkCombination returns an error if a setting is missing, or needs another one that isn't set.
+func (p *pagerCommand) checkCombination() error {
 	switch {
 	case p.Room == "":
 		return clierr.Usagef("ROOM is missing")
@@ -191,19 +205,27 @@ func (p *pagerCommand) configure(a *cmdutil.App, c *cli.Context) error {
 		return clierr.Usagef("--link needs --ntfy URL")
 	case p.ExecFrom > 1 && (p.server == nil || p.Forwarder.Command == ""):
 		return clierr.Usagef("--exec-from needs both --ntfy URL and --exec COMMAND")
-	case (user == "") != (password == ""), token != "" && user != "": // half a login, or two kinds of login
+	}
+	return nil
+}
+
+// setNtfyLogin puts the login from the NTFY_ variables into the URL of the ntfy server, if the pager uses one.
+func (p *pagerCommand) setNtfyLogin(a *cmdutil.App, c *cli.Context, getVariable func(name string) string) error {
+	user := getVariable("NTFY_USER")
+	password := getVariable("NTFY_PASSWORD")
+	token := getVariable("NTFY_TOKEN")
+
+	isHalfLogin := (user == "") != (password == "")
+	hasTwoLogins := token != "" && user != ""
+	switch {
+	case isHalfLogin, hasTwoLogins:
 		return clierr.Usagef("to log in to ntfy, set either NTFY_TOKEN, or NTFY_USER and NTFY_PASSWORD")
 	case p.server == nil: // ntfy isn't used, so it needs no login
-	case token+user != "": // a token or a username is set
-		// Put the login into the server's URL. ntfy takes a token as the password of an empty username.
+	case token != "" || user != "":
+		// ntfy takes a token as the password of an empty username.
 		p.server.User = url.UserPassword(user, cmp.Or(token, password))
 	case p.server.User != nil && c.String("ntfy") != "": // the URL on the command line contains credentials
 		a.Infof("WARNING: all users of this machine can read the password in --ntfy: set NTFY_USER and NTFY_PASSWORD in the --env-file instead")
-	}
-
-	// Pass the file's variables to the --exec command, which may need secrets of its own.
-	for _, name := range slices.Sorted(maps.Keys(file)) {
-		p.Forwarder.Environ = append(p.Forwarder.Environ, name+"="+file[name].Value)
 	}
 	return nil
 }

@@ -84,18 +84,21 @@ func roomRequestsCommand(a *cmdutil.App) *cli.Command {
 				}
 
 				return term.PrintRows(&a.Console, map[string]any{"requests": requests}, requests,
-					table.Row{"room", "user", "role", "for", "asked", "why", "next"}, func(r bus.AccessRequestInfo) table.Row {
-						nextStep := bus.Command("unibusctl room approve %s %s", r.Room, r.Handle)
-						if r.Through != "" { // approved automatically
-							nextStep = "is in until " + wording.FormatTime(&r.ExpiresAt) + ", as a member of " + string(r.Through)
-						}
-						return table.Row{
-							r.Room, r.Handle, r.Role,
-							bus.BriefDuration(time.Duration(r.Seconds) * time.Second), wording.FormatTime(&r.At), r.Why, nextStep,
-						}
-					})
+					table.Row{"room", "user", "role", "for", "asked", "why", "next"}, accessRequestRow)
 			})
 		},
+	}
+}
+
+// accessRequestRow returns an access request's row in the full table.
+func accessRequestRow(r bus.AccessRequestInfo) table.Row {
+	nextStep := bus.Command("unibusctl room approve %s %s", r.Room, r.Handle)
+	if r.Through != "" { // approved automatically
+		nextStep = "is in until " + wording.FormatTime(&r.ExpiresAt) + ", as a member of " + string(r.Through)
+	}
+	return table.Row{
+		r.Room, r.Handle, r.Role,
+		bus.BriefDuration(time.Duration(r.Seconds) * time.Second), wording.FormatTime(&r.At), r.Why, nextStep,
 	}
 }
 

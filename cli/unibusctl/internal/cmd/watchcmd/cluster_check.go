@@ -84,7 +84,7 @@ func runClusterCheck(ctx context.Context, a *cmdutil.App, o clusterCheckOptions)
 	// With direct access to NATS, also check the streams, and try writing to them.
 	if a.Settings.Direct || o.isDeep {
 		if evidence.Streams, err = fetchStreamHealth(ctx, endpoints); err != nil {
-			return &diag.CheckResult{Code: 2, Line: "CRITICAL: " + err.Error()} // Nagios's code for CRITICAL
+			return &diag.CheckResult{Code: int(diag.Critical), Line: "CRITICAL: " + err.Error()}
 		}
 		evidence.Writes = endpoints.ProbeWrites(ctx)
 	}
@@ -93,22 +93,14 @@ func runClusterCheck(ctx context.Context, a *cmdutil.App, o clusterCheckOptions)
 	result := verdict.Check()
 	jsonDoc := map[string]any{"nodes": health, "streams": evidence.Streams, "verdict": verdict}
 
-	// The comparison of the replicas has its own result, but only one line can be reported. Use the comparison's in
-	// these cases:
-	//   - The check above found nothing wrong.
-	//   - The comparison is more severe, and the result above isn't CRITICAL already.
-	//   - Both are equally severe, and the result above is just a warning or a lost room, about which the comparison
-	//     says more.
+	// The comparison of the replicas has its own result, but only one line can be reported.
 	var conditions []nodes.Problem
 	if o.isDeep {
 		conditions = listAllConditions(ctx, a, evidence)
 		jsonDoc["conditions"] = conditions
 
 		deepResult := checkDeep(ctx, a, endpoints, o.busSeed, jsonDoc)
-		deepIsWorse := result.Code < int(diag.Critical) && deepResult.Code > result.Code
-		hasLostRoom := verdict.State == nodes.StreamsFail && verdict.Has(condition.RoomLost)
-		deepSaysMore := (verdict.State == nodes.HasWarnings || hasLostRoom) && deepResult.Code == result.Code
-		if verdict.State == nodes.Healthy || deepIsWorse || deepSaysMore {
+		if isDeepResultPreferred(verdict, result.Code, deepResult.Code) {
 			result = deepResult
 		}
 	}
@@ -125,6 +117,19 @@ func runClusterCheck(ctx context.Context, a *cmdutil.App, o clusterCheckOptions)
 	jsonDoc["code"] = result.Code
 	jsonDoc["line"] = result.Line
 	return a.ReportCheckResult(jsonDoc, result)
+}
+
+// isDeepResultPreferred reports whether to show the result of comparing the replicas, whose exit code is deepCode, in
+// place of the result of the health check, which has the given verdict and exit code.
+func isDeepResultPreferred(verdict nodes.Verdict, code, deepCode int) bool {
+	switch {
+	case verdict.State == nodes.Healthy:
+		return true
+	case deepCode == code: // the comparison says more about a mere warning or a lost room
+		hasLostRoom := verdict.State == nodes.StreamsFail && verdict.Has(condition.RoomLost)
+		return verdict.State == nodes.HasWarnings || hasLostRoom
+	}
+	return code < int(diag.Critical) && deepCode > code
 }
 
 // listAllConditions returns the problems that a check without --deep would find, including the nodes' own warnings. The

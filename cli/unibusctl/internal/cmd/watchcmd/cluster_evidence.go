@@ -50,7 +50,8 @@ func fetchStatus(ctx context.Context, a *cmdutil.App) (nodes.Evidence, *bus.Atte
 	// If no node is ready, the background requests will probably fail. Start a timer that cancels them after
 	// ReportTimeout, so that a long --timeout doesn't delay the output.
 	if !isAnyReady {
-		defer time.AfterFunc(cmdutil.ReportTimeout, cancel).Stop() // only Stop is deferred; the timer starts now
+		timer := time.AfterFunc(cmdutil.ReportTimeout, cancel)
+		defer timer.Stop()
 	}
 	requests.Wait()
 	if healthErr != nil {
@@ -72,7 +73,8 @@ func fetchStatus(ctx context.Context, a *cmdutil.App) (nodes.Evidence, *bus.Atte
 
 	// Use the cluster report to name the nodes that didn't respond. If it lags behind the nodes' own responses, wait
 	// briefly for a newer one.
-	if evidence.Report = reports.Cluster; evidence.Report != nil {
+	evidence.Report = reports.Cluster
+	if evidence.Report != nil {
 		nodes.IdentifyUnreachable(evidence.Health, evidence.Report.Nodes)
 		evidence.Report = awaitCurrentReport(ctx, a, evidence)
 	}

@@ -91,32 +91,39 @@ func runClusterStatus(ctx context.Context, a *cmdutil.App) error {
 		return err
 	}
 
-	// For a pipe, continue with the cluster report, the problems and the streams. Skip the rest of these if printing
-	// fails.
-	if !a.JSON && clusterReport != nil {
-		err = printCluster(a, clusterReport)
-		noteLateReports(a, verdict, clusterReport.Node)
-	}
-	if !a.JSON && err == nil {
-		err = printClusterProblems(a, verdict)
-	}
-	if !a.JSON && err == nil && len(streams) > 0 {
-		err = term.PrintRows(&a.Console, nil, streams,
-			table.Row{"stream", "leader", "replicas", "followers current", "messages", "why"},
-			func(s nodes.StreamHealth) table.Row {
-				return table.Row{
-					s.Stream, s.Leader, s.CurrentReplicas(),
-					fmt.Sprintf("%d/%d", s.FollowersCurrent, stream.Replicas-1), s.Messages, s.Error,
-				}
-			})
-	}
-
 	if !a.JSON {
+		err = printStatusTables(a, evidence, verdict)
 		printClusterNotes(a, health, clusterReport)
 		noteSites(a, attention)
 		noteAttention(a, attention)
 	}
 	return cmp.Or(err, reportIfNotServing(a, verdict, health))
+}
+
+// printStatusTables prints what follows the table of nodes in a pipe: the cluster report, the problems and the streams.
+func printStatusTables(a *cmdutil.App, evidence nodes.Evidence, verdict nodes.Verdict) error {
+	if evidence.Report != nil {
+		err := printCluster(a, evidence.Report)
+		noteLateReports(a, verdict, evidence.Report.Node)
+		if err != nil {
+			return err
+		}
+	}
+	if err := printClusterProblems(a, verdict); err != nil {
+		return err
+	}
+
+	if len(evidence.Streams) == 0 {
+		return nil
+	}
+	return term.PrintRows(&a.Console, nil, evidence.Streams,
+		table.Row{"stream", "leader", "replicas", "followers current", "messages", "why"},
+		func(s nodes.StreamHealth) table.Row {
+			return table.Row{
+				s.Stream, s.Leader, s.CurrentReplicas(),
+				fmt.Sprintf("%d/%d", s.FollowersCurrent, stream.Replicas-1), s.Messages, s.Error,
+			}
+		})
 }
 
 // printClusterNotes prints informational notes, such as an unfinished upgrade. clusterReport may be nil.

@@ -54,29 +54,23 @@ func runClusterWait(parent context.Context, a *cmdutil.App, required int) error 
 			required = len(health)
 		}
 
-		// A node can be ready while it is still copying, comparing or repairing replicas. Collect one reason per such
-		// node.
 		readyCount := nodes.CountReady(health)
-		var busyReasons []string
-		for _, h := range health {
-			if why := h.DescribeIncomplete(); h.Ready && why != "" {
-				busyReasons = append(busyReasons, rewriteHints("" /* no particular node */, why))
+		busyReasons := explainBusyNodes(health)
+		readySummary := fmt.Sprintf("%d of %d nodes are ready", readyCount, len(health))
+		if readyCount-len(busyReasons) >= required {
+			if a.IsPretty() {
+				a.Printf("%s.", readySummary)
+			} else { // the status line of `cluster check`
+				a.Printf("%s", nodes.EvaluateHealth(health, nil /* streams */, nil /* writes */).Line)
 			}
+			return nil
 		}
 
-		// The first two cases are success: a summary at a terminal, and otherwise the status line of `cluster check`. The
-		// others choose the status to show while waiting.
-		readySummary := fmt.Sprintf("%d of %d nodes are ready", readyCount, len(health))
+		// Choose the status to show while waiting.
 		switch {
-		case readyCount-len(busyReasons) >= required && a.IsPretty():
-			a.Printf("%s.", readySummary)
-			return nil
-		case readyCount-len(busyReasons) >= required:
-			a.Printf("%s", nodes.EvaluateHealth(health, nil /* streams */, nil /* writes */).Line)
-			return nil
 		case nodes.IsDoneOrExpired(ctx) && lastStatus != "": // the timeout cut this poll short, so keep the previous status
 		case readyCount >= required: // enough nodes are ready, so at least one of them must be busy
-			lastStatus = busyReasons[0]
+			lastStatus = rewriteHints("" /* no particular node */, busyReasons[0])
 		case a.IsStderrBrief():
 			lastStatus = readySummary
 		default:
@@ -100,4 +94,14 @@ func runClusterWait(parent context.Context, a *cmdutil.App, required int) error 
 			return bus.E(bus.Unavailable, "the cluster was not ready in time: %s", lastStatus).WithHint("%s", bus.ShellLiteral(hint))
 		}
 	}
+}
+
+// explainBusyNodes returns one reason for each node that is ready, but is still copying, comparing or repairing replicas.
+func explainBusyNodes(health []nodes.Health) (reasons []string) {
+	for _, h := range health {
+		if why := h.DescribeIncomplete(); h.Ready && why != "" {
+			reasons = append(reasons, why)
+		}
+	}
+	return reasons
 }

@@ -76,44 +76,17 @@ func DoctorCommand(a *cmdutil.App) *cli.Command {
 // runDoctor implements `doctor`. It validates and completes the options, runs all diagnostic checks on the cluster, and
 // prints the results. inventoryPath is the value of --inventory, or empty. If a check didn't pass, the returned error
 // carries the exit code.
-func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryPath string) (err error) {
+func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryPath string) error {
 	started := a.Now()
 
-	// Validate the options.
-	switch {
-	case o.Reach.OpsSeed == "":
-		return &clierr.UsageError{
-			Problem: "doctor needs the ops seed (the operator key, ops.nk): set --ops-seed FILE or UNIBUS_OPS_SEED",
-			Next:    "unibusctl env",
-		}
-	case o.Reach.CA == "":
-		return cmdutil.MissingCAError()
-	case (o.Etc == "") != (o.Node == ""): // --etc is the configuration directory of the node that --node names
-		return clierr.Usagef("--etc and --node must be set together")
+	if err := validateDoctorOptions(o); err != nil {
+		return err
 	}
-	if _, err := sys.TLSConfig(o.Reach.CA); err != nil {
-		return &diag.CheckResult{Code: int(diag.Unknown), Line: "DOCTOR UNKNOWN - " + err.Error()}
+	if err := loadDoctorInventory(a, &o, inventoryPath); err != nil {
+		return err
 	}
-
-	// Load the inventory that the user named. Otherwise use the default one, if it matches this cluster.
-	if inventoryPath != "" {
-		if o.Inventory, err = inventory.Read(inventoryPath); err != nil {
-			return err
-		}
-		if o.Node != "" && !slices.ContainsFunc(o.Inventory.Nodes, func(n inventory.Node) bool { return n.Name == o.Node }) {
-			return clierr.Usagef("there is no node %s in %s", wording.Quote(o.Node), inventoryPath)
-		}
-	}
-	if inventoryPath == "" {
-		o.Inventory = findMatchingInventory(a)
-		o.MaySkipRoutes = true // the user didn't ask for route checks, so skip unreachable route ports
-	}
-
-	// Use the system account key if it is next to the operator key.
-	if defaultSysSeed := filepath.Join(filepath.Dir(o.Reach.OpsSeed), "sys.nk"); o.Reach.SysSeed == "" {
-		if _, err := userfile.ReadSeed(defaultSysSeed); err == nil {
-			o.Reach.SysSeed = defaultSysSeed
-		}
+	if o.Reach.SysSeed == "" {
+		o.Reach.SysSeed = findSysSeed(o.Reach.OpsSeed)
 	}
 
 	// --timeout overrides the doctor's own time limit.
@@ -163,6 +136,53 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 		names = nodeNamesByAddress(context.WithoutCancel(ctx), a) // a dead node may have used up ctx's timeout
 	}
 	return showDoctorSummary(a, diagnosis, took, names)
+}
+
+// validateDoctorOptions returns an error if the checks can't run with these options.
+func validateDoctorOptions(o doctor.Options) error {
+	switch {
+	case o.Reach.OpsSeed == "":
+		return &clierr.UsageError{
+			Problem: "doctor needs the ops seed (the operator key, ops.nk): set --ops-seed FILE or UNIBUS_OPS_SEED",
+			Next:    "unibusctl env",
+		}
+	case o.Reach.CA == "":
+		return cmdutil.MissingCAError()
+	case (o.Etc == "") != (o.Node == ""): // --etc is the configuration directory of the node that --node names
+		return clierr.Usagef("--etc and --node must be set together")
+	}
+	if _, err := sys.TLSConfig(o.Reach.CA); err != nil {
+		return &diag.CheckResult{Code: int(diag.Unknown), Line: "DOCTOR UNKNOWN - " + err.Error()}
+	}
+	return nil
+}
+
+// loadDoctorInventory sets o.Inventory to the inventory at path. If path is empty, it uses the default inventory,
+// provided that it matches this cluster.
+func loadDoctorInventory(a *cmdutil.App, o *doctor.Options, path string) (err error) {
+	if path == "" {
+		o.Inventory = findMatchingInventory(a)
+		o.MaySkipRoutes = true // the user didn't ask for route checks, so skip unreachable route ports
+		return nil
+	}
+
+	o.Inventory, err = inventory.Read(path)
+	if err != nil {
+		return err
+	}
+	if o.Node != "" && !slices.ContainsFunc(o.Inventory.Nodes, func(n inventory.Node) bool { return n.Name == o.Node }) {
+		return clierr.Usagef("there is no node %s in %s", wording.Quote(o.Node), path)
+	}
+	return nil
+}
+
+// findSysSeed returns the path of the system account key if it is next to the operator key at opsSeed, and otherwise "".
+func findSysSeed(opsSeed string) string {
+	path := filepath.Join(filepath.Dir(opsSeed), "sys.nk")
+	if _, err := userfile.ReadSeed(path); err != nil {
+		return ""
+	}
+	return path
 }
 
 // findMatchingInventory returns the default inventory (nodes.env) if it lists exactly the addresses that the command is

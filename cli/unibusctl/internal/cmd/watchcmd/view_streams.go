@@ -231,8 +231,9 @@ func streamAdvice(detail streamDetail) (lines []string) {
 
 	// The consumers are sorted with the worst first.
 	if len(detail.Consumers) > 0 && detail.Consumers[0].Condition.NeedsAttention() {
-		lines = append(lines, "Consumer "+bus.ShellQuote(detail.Consumers[0].Name)+" "+consumerAdvice(detail.Consumers[0]))
-		if worst := detail.Consumers[0]; worst.Unacked > 0 && worst.Condition != bus.AppUnavailable {
+		worst := detail.Consumers[0]
+		lines = append(lines, "Consumer "+bus.ShellQuote(worst.Name)+" "+consumerAdvice(worst))
+		if worst.Unacked > 0 && worst.Condition != bus.AppUnavailable {
 			lines = append(lines, "To see the message that it is waiting on: "+consumerCommandLine("show", streamFullName(s), worst.Name))
 		}
 	}
@@ -241,18 +242,10 @@ func streamAdvice(detail streamDetail) (lines []string) {
 	}
 	lines = append(lines, describeConsumerIntents(detail)...)
 
-	// Choose the nats CLI command that reads this kind of stream.
-	readCommand := bus.Command("stream view -- %s", s.Name)
-	if s.Retention != "limits" { // stream view fails on a work queue without allow_direct, and may create a consumer
-		readCommand = bus.Command("stream get -- %s %s", s.Name, fmt.Sprint(max(s.FirstSeq, 1)))
-	}
-	if bucket, isBucket := strings.CutPrefix(s.Name, "KV_"); isBucket {
-		readCommand = bus.Command("kv ls -- %s", bucket)
-	}
 	lines = append(lines,
 		"If you have access to the account, the web UI shows its messages. To use the nats CLI instead, first run: "+
 			bus.Command("unibusctl account context %s", s.Account),
-		"Then: "+bus.Command("nats --context %s %s", natsContext, bus.ShellLiteral(readCommand)))
+		"Then: "+bus.Command("nats --context %s %s", natsContext, bus.ShellLiteral(natsReadCommand(s))))
 
 	// These come last, because they also need the nats context.
 	if isAtLimit {
@@ -262,6 +255,17 @@ func streamAdvice(detail streamDetail) (lines []string) {
 		lines = append(lines, scaleUpAdvice(natsContext, s.Name, s.Retention)...)
 	}
 	return lines
+}
+
+// natsReadCommand returns the arguments of the nats CLI command that reads this kind of stream.
+func natsReadCommand(s bus.AppStreamInfo) string {
+	if bucket, isBucket := strings.CutPrefix(s.Name, "KV_"); isBucket {
+		return bus.Command("kv ls -- %s", bucket)
+	}
+	if s.Retention != "limits" { // stream view fails on a work queue without allow_direct, and may create a consumer
+		return bus.Command("stream get -- %s %s", s.Name, fmt.Sprint(max(s.FirstSeq, 1)))
+	}
+	return bus.Command("stream view -- %s", s.Name)
 }
 
 // nearestLimitFlag returns the `nats stream edit` flag for the limit that the stream is closest to: messages or bytes.
