@@ -225,8 +225,8 @@ func (l *Lease) takeOverIfFree(
 //  2. the cursor that this process saw last, if the record has vanished since
 //  3. firstCursor, for a new forwarder
 func (l *Lease) tryAcquire(
-	ctx context.Context, record bus.ForwardInfo, firstCursor func(context.Context) (uint64, time.Time, error), force bool) (err error,
-) {
+	ctx context.Context, record bus.ForwardInfo, firstCursor func(context.Context) (uint64, time.Time, error), force bool,
+) error {
 	previousWorker := record.Holder
 	hasNoStoredCursor := record.Revision == 0 || record.Ended // the record doesn't exist, or the forwarder was removed
 
@@ -236,10 +236,11 @@ func (l *Lease) tryAcquire(
 	// In case 3, call firstCursor only once and keep the result. Otherwise a start such as "now" would move with each
 	// failed attempt.
 	if hasNoStoredCursor && !canRecoverCursor && l.newForwarderCursor.Next == 0 {
-		if l.newForwarderCursor.Next, l.newForwarderCursor.At, err = firstCursor(ctx); err != nil {
-			l.newForwarderCursor.Next = 0
+		next, at, err := firstCursor(ctx)
+		if err != nil {
 			return err
 		}
+		l.newForwarderCursor.Next, l.newForwarderCursor.At = next, at
 	}
 	switch {
 	case canRecoverCursor:
@@ -262,20 +263,10 @@ func (l *Lease) tryAcquire(
 		return err
 	}
 
-	// This process is now the active worker. err is non-nil here only after a forced start.
-	l.failingSince = time.Time{}
-	l.newForwarderCursor = bus.Forward{}
-
-	// After a forced start, work from the unwritten record. recordWriteResult warns once writes have been failing for
-	// takeoverTimeout. The caller has already waited that long, so count that time.
 	if err != nil {
-		stored = record
-		l.failingSince = time.Now().Add(-takeoverTimeout)
+		stored = record // after a forced start, work from the unwritten record
 	}
-	l.recordWriteResult(err)
-	l.mu.Lock()
-	l.record = stored
-	l.mu.Unlock()
+	l.becomeActive(stored, err)
 
 	switch {
 	case canRecoverCursor:
@@ -290,6 +281,24 @@ func (l *Lease) tryAcquire(
 		l.Infof("this process works on forwarder %s of room %s, starting at message %d", l.Name, l.Room, record.Next)
 	}
 	return nil
+}
+
+// becomeActive makes this process the active worker, with record as its lease record. writeErr is nil, unless the start
+// was forced although the record couldn't be written.
+func (l *Lease) becomeActive(record bus.ForwardInfo, writeErr error) {
+	l.newForwarderCursor = bus.Forward{}
+
+	l.failingSince = time.Time{}
+	if writeErr != nil {
+		// recordWriteResult warns once writes have been failing for takeoverTimeout. The caller has already waited that
+		// long, so count that time.
+		l.failingSince = time.Now().Add(-takeoverTimeout)
+	}
+	l.recordWriteResult(writeErr)
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.record = record
 }
 
 func (l *Lease) putRecord(ctx context.Context, record bus.ForwardInfo) (bus.ForwardInfo, error) {
@@ -353,7 +362,8 @@ func (l *Lease) renew(ctx context.Context) {
 		}
 	}
 
-	if l.recordWriteResult(err); err == nil {
+	l.recordWriteResult(err)
+	if err == nil {
 		l.mu.Lock()
 		l.record.Revision = stored.Revision
 		l.mu.Unlock()

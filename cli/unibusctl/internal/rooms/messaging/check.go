@@ -223,27 +223,35 @@ func (c *checker) prepareRoom(ctx context.Context) (cleanUp func() bool, err err
 		return true
 	})
 
-	// An encrypted room needs its first key before anyone can publish.
 	if room.Encrypted {
-		if _, err = c.session.Keys.PublishEncryptionKey(reqCtx); err == nil {
-			_, err = c.session.Keys.Rekey(reqCtx, c.Room, client.RekeyOptions{})
+		if err := c.createFirstKey(reqCtx); err != nil {
+			cleanUp()
+			return nil, err
 		}
 	}
-	if err != nil {
-		cleanUp()
-		return nil, err
-	}
 	return cleanUp, nil
+}
+
+// createFirstKey creates the first key of the check's encrypted room, which it needs before anyone can publish.
+func (c *checker) createFirstKey(ctx context.Context) error {
+	if _, err := c.session.Keys.PublishEncryptionKey(ctx); err != nil {
+		return err
+	}
+	_, err := c.session.Keys.Rekey(ctx, c.Room, client.RekeyOptions{})
+	return err
 }
 
 func (c *checker) openRoom(ctx context.Context, conn *client.Conn) (*client.Room, error) {
 	reqCtx, cancel := c.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 	r, err := conn.Room(reqCtx, c.Room)
-	if err == nil && !r.Durable() {
-		err = bus.E(bus.Invalid, "room %s is not durable", c.Room)
+	if err != nil {
+		return nil, err
 	}
-	return r, err
+	if !r.Durable() {
+		return nil, bus.E(bus.Invalid, "room %s is not durable", c.Room)
+	}
+	return r, nil
 }
 
 // subscribeOnNode subscribes to the test room through the server at natsURL only. apiURL is the API address of the same
@@ -254,29 +262,32 @@ func (c *checker) subscribeOnNode(ctx context.Context, natsURL, apiURL string) *
 		subscriber.name = u.Host
 	}
 
-	fail := func(err error) *nodeSubscriber {
+	if err := c.connectSubscriber(ctx, subscriber, natsURL, apiURL); err != nil {
 		c.Infof("WARNING: %s: %v", subscriber.name, err)
 		subscriber.close()
 		subscriber.conn = nil
 		return subscriber
 	}
+	subscriber.result.Reached = true
+	return subscriber
+}
 
-	var err error
-	if subscriber.conn, err = c.dialNode(ctx, subscriber, natsURL, apiURL); err != nil {
-		return fail(err)
+// connectSubscriber gives subscriber a connection to its node, and a subscription to the check's messages. The caller
+// must close subscriber even after an error.
+func (c *checker) connectSubscriber(ctx context.Context, subscriber *nodeSubscriber, natsURL, apiURL string) (err error) {
+	subscriber.conn, err = c.dialNode(ctx, subscriber, natsURL, apiURL)
+	if err != nil {
+		return err
 	}
 	room, err := c.openRoom(ctx, subscriber.conn)
 	if err != nil {
-		return fail(err)
+		return err
 	}
 
 	reqCtx, cancel := c.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
-	if subscriber.sub, err = room.Subscribe(reqCtx, client.SubscribeOptions{Topic: "check." + c.runID}, subscriber.handleMessage); err != nil {
-		return fail(err)
-	}
-	subscriber.result.Reached = true
-	return subscriber
+	subscriber.sub, err = room.Subscribe(reqCtx, client.SubscribeOptions{Topic: "check." + c.runID}, subscriber.handleMessage)
+	return err
 }
 
 // dialNode connects to the node at natsURL for the delivery check. apiURL is the API address of the same node, or empty
@@ -307,10 +318,12 @@ func (c *checker) dialNode(ctx context.Context, sub *nodeSubscriber, natsURL, ap
 
 	// Reconnect to the WebSocket of the node that is being checked.
 	conn.CloseNow()
-	if conn, err = dial(nodes.WebSocketURLs([]string{apiURL})); err == nil {
-		c.Infof("Not checked: the client port %s. Its node is tested over WebSocket.", sub.name)
+	conn, err = dial(nodes.WebSocketURLs([]string{apiURL}))
+	if err != nil {
+		return nil, err
 	}
-	return conn, err
+	c.Infof("Not checked: the client port %s. Its node is tested over WebSocket.", sub.name)
+	return conn, nil
 }
 
 func (ns *nodeSubscriber) handleStatus(s client.Status) {

@@ -41,14 +41,19 @@ func isExported(line string) bool {
 // and headers. For a dead letter (the record of a failed queue job), it returns the original job.
 func parseExported(line string) (out client.OutgoingMessage, err error) {
 	var in exportedLine
-	if err = json.Unmarshal([]byte(line), &in); err == nil {
-		out, err = in.toOutgoing()
+	invalid := func(cause error) error {
+		return bus.E(bus.Invalid, "message %d on stdin cannot be published again: %w", in.Seq, cause)
 	}
-	if err == nil && !utf8.ValidString(line) {
-		err = errors.New("the line is not in UTF-8")
+
+	if err := json.Unmarshal([]byte(line), &in); err != nil {
+		return out, invalid(err)
 	}
+	out, err = in.toOutgoing()
 	if err != nil {
-		return out, bus.E(bus.Invalid, "message %d on stdin cannot be published again: %w", in.Seq, err)
+		return out, invalid(err)
+	}
+	if !utf8.ValidString(line) {
+		return out, invalid(errors.New("the line is not in UTF-8"))
 	}
 	return out, nil
 }

@@ -54,27 +54,27 @@ func (s *Session) WithLease(
 			started = true // the room is open, so later errors are final
 			opts.Forwarder.Lease = &forward.Lease{Console: s.Console, API: s.API, Room: opts.Room, Name: opts.Name, WorkerID: opts.WorkerID}
 
-			// Compete for the lease. Run takes two callbacks.
-			return opts.Forwarder.Lease.Run(ctx, func(ctx context.Context) (uint64, time.Time, error) {
-				// Callback 1 returns the cursor at which a brand-new forwarder starts. Prefer a cursor file left by
-				// `room sub --state`.
-				if next, at, err := opts.Forwarder.LoadCursor(opts.Room); err != nil || next > 0 {
-					return next, at, err
-				}
-
-				// Otherwise start at --from.
-				from, err := s.resolveFrom(ctx, r, opts.From)
-				if err != nil {
-					return 0, time.Time{}, err
-				}
-				return s.firstCursor(ctx, r, from)
-			}, func(ctx context.Context, next uint64, at time.Time) error {
-				// Callback 2 runs while this process holds the lease.
-				return work(ctx, r, next, at)
-			})
+			firstCursor := func(ctx context.Context) (uint64, time.Time, error) { return s.newForwarderCursor(ctx, r, opts) }
+			workInRoom := func(ctx context.Context, next uint64, at time.Time) error { return work(ctx, r, next, at) }
+			return opts.Forwarder.Lease.Run(ctx, firstCursor, workInRoom)
 		})
 		return started, err
 	})
+}
+
+// newForwarderCursor returns the cursor at which a brand-new forwarder starts: the one in a cursor file left by
+// `room sub --state`, or else --from.
+func (s *Session) newForwarderCursor(ctx context.Context, r *client.Room, opts ForwarderOptions) (next uint64, at time.Time, err error) {
+	next, at, err = opts.Forwarder.LoadCursor(opts.Room)
+	if err != nil || next > 0 {
+		return next, at, err
+	}
+
+	from, err := s.resolveFrom(ctx, r, opts.From)
+	if err != nil {
+		return 0, time.Time{}, err
+	}
+	return s.firstCursor(ctx, r, from)
 }
 
 // firstCursor returns the position at which a forwarder without a saved position starts.

@@ -249,62 +249,91 @@ type pipePublisher struct {
 // Messages to one room are sent in line order, and a stalled room does not delay other rooms. Results can be printed in
 // any order.
 func (pp *pipePublisher) publishLine(ctx context.Context, lineNumber int, line stdinLine) {
-	p := pp.pipe
-	out := client.OutgoingMessage{Topic: "text"}
-	in := pipeLine{}
-	err := line.err
-	if err == nil {
-		in, err = parsePipeLine(line.text, &out)
+	if line.err != nil {
+		pp.rejectInOrder(lineNumber, "", line.err)
+		return
 	}
 
-	roomID := in.Room
+	out := client.OutgoingMessage{Topic: "text"}
+	in, err := parsePipeLine(line.text, &out)
 	switch {
-	case err != nil: // an invalid line
+	case err != nil:
+		pp.rejectInOrder(lineNumber, in.Room, err)
 	case in.ReplyTo != 0: // a response
-		roomID, err = p.reply(ctx, in, out.Data)
-		p.printResult(pipeResponse{Sent: lineNumber, Room: roomID}, err)
-		return
-	case roomID == "":
-		err = bus.E(bus.Invalid, "the line names no room").WithHint(`{"room":"ops","text":"disk full"}`)
+		roomID, err := pp.pipe.reply(ctx, in, out.Data)
+		pp.pipe.printResult(pipeResponse{Sent: lineNumber, Room: roomID}, err)
+	case in.Room == "":
+		pp.rejectInOrder(lineNumber, "", bus.E(bus.Invalid, "the line names no room").WithHint(`{"room":"ops","text":"disk full"}`))
 	case in.Responses != nil: // a request
 		pp.startRequest(ctx, lineNumber, in, out)
-		return
 	default: // a message; if it asks for replies, print them when they come
-		p.expectReplies(roomID, out)
+		pp.pipe.expectReplies(in.Room, out)
+		pp.publishInOrder(ctx, lineNumber, in.Room, out)
 	}
+}
 
-	// What is left is a message, or an invalid line (err is set). Both go to a goroutine that prints the result. For an
-	// invalid line, it simply skips the publishing.
-	//
-	// To keep the order, each goroutine waits until the room's previous line has been sent.
-	previousLineSent := pp.lastSent[roomID]
-	thisLineSent := make(chan struct{})
-	pp.lastSent[roomID] = thisLineSent
-
-	pp.inFlightSlots <- struct{}{} // blocks only briefly: each line has a timeout
+// publishInOrder publishes a line's message in the background, once the room's previous line has been sent. It then
+// prints the result.
+func (pp *pipePublisher) publishInOrder(ctx context.Context, lineNumber int, roomID bus.RoomID, out client.OutgoingMessage) {
+	p := pp.pipe
+	turn := pp.takeTurn(roomID)
 	ctx, cancel := p.WithTimeout(ctx, dialog.ChangeTimeout)
 	pp.inFlight.Go(func() {
-		defer func() { cancel(); <-pp.inFlightSlots }()
-		if previousLineSent != nil {
-			<-previousLineSent
-		}
+		defer pp.releaseSlot()
+		defer cancel()
+		turn.wait()
 
 		resp := pipeResponse{Sent: lineNumber, Room: roomID}
-		var future *client.PublishFuture
-		if err == nil {
-			var r *client.Room
-			if r, err = p.conn.Room(ctx, roomID); err == nil {
-				future = r.PublishAsync(ctx, out)
-			}
+		r, err := p.conn.Room(ctx, roomID)
+		if err != nil {
+			turn.end()
+			p.printResult(resp, err)
+			return
 		}
-		close(thisLineSent) // the next line may go now, without waiting for this one's acknowledgement
+		future := r.PublishAsync(ctx, out)
+		turn.end() // the next line may go now, without waiting for this one's acknowledgement
 
-		if err == nil {
-			resp.Seq, err = future.Wait(ctx)
-		}
+		resp.Seq, err = future.Wait(ctx)
 		p.printResult(resp, err)
 	})
 }
+
+// rejectInOrder prints the error of an invalid line in the background, once the room's previous line has been sent.
+func (pp *pipePublisher) rejectInOrder(lineNumber int, roomID bus.RoomID, err error) {
+	turn := pp.takeTurn(roomID)
+	pp.inFlight.Go(func() {
+		defer pp.releaseSlot()
+		turn.wait()
+		turn.end()
+		pp.pipe.printResult(pipeResponse{Sent: lineNumber, Room: roomID}, err)
+	})
+}
+
+// takeTurn puts a line behind the room's earlier ones, and takes a slot for it, which the caller must release.
+func (pp *pipePublisher) takeTurn(roomID bus.RoomID) lineTurn {
+	turn := lineTurn{previousSent: pp.lastSent[roomID], sent: make(chan struct{})}
+	pp.lastSent[roomID] = turn.sent
+	pp.inFlightSlots <- struct{}{} // blocks only briefly: each line has a timeout
+	return turn
+}
+
+func (pp *pipePublisher) releaseSlot() { <-pp.inFlightSlots }
+
+// lineTurn is a line's place in the order of its room's lines.
+type lineTurn struct {
+	previousSent <-chan struct{} // nil for the room's first line
+	sent         chan struct{}
+}
+
+// wait returns once the room's previous line has been sent.
+func (t lineTurn) wait() {
+	if t.previousSent != nil {
+		<-t.previousSent
+	}
+}
+
+// end lets the room's next line go.
+func (t lineTurn) end() { close(t.sent) }
 
 // printResult prints the result of one line of stdin, with the details of err if it failed.
 func (p *pipe) printResult(resp pipeResponse, err error) {

@@ -39,27 +39,7 @@ func parsePipeLine(line string, out *client.OutgoingMessage) (in pipeLine, err e
 		return in, bus.E(bus.Invalid, "a line of stdin is no message: %w", err).WithHint(exampleLine)
 	}
 
-	// Reject combinations of fields that make no sense.
-	problem := ""
-	isRequest := in.Responses != nil // Responses is the number of responses to wait for
-	isResponse := in.ReplyTo != 0
-	isTimeoutValid := in.Timeout >= 0 && in.Timeout <= MaxRequestTimeout.Seconds()
-	hasMessageFields := in.Topic != "" || in.ID != "" || in.Headers != nil
-	switch {
-	case isRequest && isResponse:
-		problem = "a line may have responses or reply_to, not both"
-	case in.Timeout != 0 && !isRequest:
-		problem = "timeout is only valid in a request, which has responses"
-	case in.Failure != nil && !isResponse:
-		problem = "failure is only valid in a response, which has reply_to"
-	case isRequest && (*in.Responses < 0 || !isTimeoutValid):
-		problem = "responses must be 0 or more, and timeout at most 60 seconds"
-	case isRequest && in.ID != "":
-		problem = "a request must not have an id"
-	case isResponse && hasMessageFields:
-		problem = "a response must not have a topic, id or headers"
-	}
-	if problem != "" {
+	if problem := in.fieldProblem(); problem != "" {
 		return in, bus.E(bus.Invalid, "%s", problem).WithHint("unibusctl help requests")
 	}
 
@@ -69,6 +49,29 @@ func parsePipeLine(line string, out *client.OutgoingMessage) (in pipeLine, err e
 		in.Text.present = true
 	}
 	return in, in.copyTo(out)
+}
+
+// fieldProblem says why the line's combination of fields makes no sense, or returns "" if it is valid.
+func (l *pipeLine) fieldProblem() string {
+	isRequest := l.Responses != nil // Responses is the number of responses to wait for
+	isResponse := l.ReplyTo != 0
+	isTimeoutValid := l.Timeout >= 0 && l.Timeout <= MaxRequestTimeout.Seconds()
+	hasMessageFields := l.Topic != "" || l.ID != "" || l.Headers != nil
+	switch {
+	case isRequest && isResponse:
+		return "a line may have responses or reply_to, not both"
+	case l.Timeout != 0 && !isRequest:
+		return "timeout is only valid in a request, which has responses"
+	case l.Failure != nil && !isResponse:
+		return "failure is only valid in a response, which has reply_to"
+	case isRequest && (*l.Responses < 0 || !isTimeoutValid):
+		return "responses must be 0 or more, and timeout at most 60 seconds"
+	case isRequest && l.ID != "":
+		return "a request must not have an id"
+	case isResponse && hasMessageFields:
+		return "a response must not have a topic, id or headers"
+	}
+	return ""
 }
 
 // recentMap is a map that forgets its oldest entries. It is safe for concurrent use.
@@ -188,10 +191,10 @@ func (p *pipe) reply(ctx context.Context, in pipeLine, data []byte) (bus.RoomID,
 	ctx, cancel := p.WithTimeout(ctx, defaultRequestTimeout)
 	defer cancel()
 	r, err := p.conn.Room(ctx, request.Room)
-	if err == nil {
-		err = respond(ctx, r, request, data, in.Failure)
+	if err != nil {
+		return request.Room, err
 	}
-	return request.Room, err
+	return request.Room, respond(ctx, r, request, data, in.Failure)
 }
 
 // roomTopic is a topic of one room.

@@ -43,30 +43,34 @@ func (s *Session) Request(ctx context.Context, o RequestOptions) error {
 		count, failed := 0, 0
 		var lastFailure error
 		for m, err := range r.RequestMany(waitCtx, o.Topic, o.Data, o.RequestOptions) {
-			if errors.Is(err, client.ErrNoResponders) {
-				return bus.E(bus.Unavailable, "%w", err).
-					WithHint("check the topic, and that its responder is running. To see who is connected, as an owner: unibusctl room members %s --presence", o.Room)
-			}
-			if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-				return bus.E(bus.Unavailable, "no response within %s: %w", bus.BriefDuration(cmp.Or(s.Invoked().Timeout, defaultRequestTimeout)), err).
-					WithHint("if the responder is slow, wait longer with --timeout, up to 1m")
-			}
-
-			if err == nil {
-				err = s.printResponse(ctx, m, names, o.Max == 1 /* payloadOnly */)
-			}
 			if err != nil {
+				return s.explainRequestError(ctx, o.Room, err)
+			}
+			if err := s.printResponse(ctx, m, names, o.Max == 1 /* payloadOnly */); err != nil {
 				return err
 			}
 
 			count++
 			if m.Err() != nil {
-				failed = failed + 1
+				failed++
 				lastFailure = m.Err()
 			}
 		}
 		return summarizeResponses(count, o.Max, failed, lastFailure)
 	})
+}
+
+// explainRequestError adds advice to the error of a request that nobody answered. ctx is the command's context.
+func (s *Session) explainRequestError(ctx context.Context, room bus.RoomID, err error) error {
+	if errors.Is(err, client.ErrNoResponders) {
+		return bus.E(bus.Unavailable, "%w", err).
+			WithHint("check the topic, and that its responder is running. To see who is connected, as an owner: unibusctl room members %s --presence", room)
+	}
+	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
+		return bus.E(bus.Unavailable, "no response within %s: %w", bus.BriefDuration(cmp.Or(s.Invoked().Timeout, defaultRequestTimeout)), err).
+			WithHint("if the responder is slow, wait longer with --timeout, up to 1m")
+	}
+	return err
 }
 
 // summarizeResponses returns an error if fewer than wanted responses arrived or any of them reported a failure.

@@ -75,9 +75,12 @@ func (s *Session) loadTargets(ctx context.Context, o RequestOptions) (targets []
 			continue
 		}
 
-		target := requestTarget{m, strings.ReplaceAll(o.Topic, bus.HandlePlaceholder, string(m.Handle)), m.Topics.Expand(m.Handle)} // the member, the topic of its request, and its topic permissions
-		isActive := m.UserStatus == bus.Active && !m.Expired && m.Status == bus.Present
-		if !m.Kind().MustRespond() || !isActive || !m.Role.MayPublish() || !target.permissions.MaySubscribe(target.topic) { // MustRespond is true for machine users that can connect
+		target := requestTarget{
+			MemberInfo:  m,
+			topic:       strings.ReplaceAll(o.Topic, bus.HandlePlaceholder, string(m.Handle)),
+			permissions: m.Topics.Expand(m.Handle),
+		}
+		if !target.canRespond() {
 			continue
 		}
 		if _, err := bus.ParseTopic(target.topic); err != nil {
@@ -91,6 +94,13 @@ func (s *Session) loadTargets(ctx context.Context, o RequestOptions) (targets []
 	}
 	slices.SortFunc(targets, func(a, b requestTarget) int { return cmp.Compare(a.Handle, b.Handle) })
 	return targets, nil
+}
+
+// canRespond reports whether the target is an active machine user that may read its request and publish a response.
+func (t requestTarget) canRespond() bool {
+	isConnectableMachine := t.Kind().MustRespond()
+	isActive := t.UserStatus == bus.Active && !t.Expired && t.Status == bus.Present
+	return isConnectableMachine && isActive && t.Role.MayPublish() && t.permissions.MaySubscribe(t.topic)
 }
 
 // findCrossReader returns a machine user whose permissions let it read a request meant for another target, or "" if
@@ -122,24 +132,18 @@ func (s *Session) requestInBatches(
 	outcomes := make(chan outcome)
 	maxRunning := min(cmp.Or(batch.Size, maxBatch), maxBatch)
 
-	// running counts the requests in progress. Each round starts requests up to the limit (running++), and then
-	// collects exactly one result (running--).
-	for running := 0; ; running-- {
+	running := 0
+	for {
 		isStoppedByFailure := batch.StopOnFailure && len(total.Failed)+len(total.Missing) > 0
 		isStopped := err != nil || ctx.Err() != nil || isStoppedByFailure
 
 		// Fill the free slots.
-		for ; !isStopped && running < maxRunning && len(targets) > 0; running++ {
+		for !isStopped && running < maxRunning && len(targets) > 0 {
 			target := targets[0]
 			targets = targets[1:]
-			request := o
-			request.Topic = target.topic // the target's own topic
+			running++
 			go func() {
-				// The map names the one user whose response is expected.
-				summary, err := s.collectResponses(ctx, r, request, map[string]bus.Handle{target.NKey: target.Handle})
-				if err != nil {
-					summary.Missing = []bus.Handle{target.Handle}
-				}
+				summary, err := s.requestFromTarget(ctx, r, o, target)
 				outcomes <- outcome{summary, err}
 			}()
 		}
@@ -150,6 +154,7 @@ func (s *Session) requestInBatches(
 
 		// Wait for one request to finish.
 		result := <-outcomes
+		running--
 		total.Responded += result.Responded
 		total.Failed = append(total.Failed, result.Failed...)
 		total.Missing = append(total.Missing, result.Missing...)
@@ -162,4 +167,16 @@ func (s *Session) requestInBatches(
 		total.Skipped = append(total.Skipped, target.Handle)
 	}
 	return total, cmp.Or(err, ctx.Err())
+}
+
+// requestFromTarget sends the request on the target's own topic, and waits for that one user's response. After an error,
+// the summary lists the user as missing.
+func (s *Session) requestFromTarget(ctx context.Context, r *client.Room, o RequestOptions, target requestTarget) (requestSummary, error) {
+	o.Topic = target.topic
+	expected := map[string]bus.Handle{target.NKey: target.Handle}
+	summary, err := s.collectResponses(ctx, r, o, expected)
+	if err != nil {
+		summary.Missing = []bus.Handle{target.Handle}
+	}
+	return summary, err
 }

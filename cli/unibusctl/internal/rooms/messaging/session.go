@@ -339,27 +339,38 @@ func (p *linePublisher) run(ctx context.Context) error {
 	return nil
 }
 
-// send publishes one line of stdin as a message, and skips blank lines. It works in one of two ways:
+// send publishes one line of stdin as a message, and skips blank lines.
+func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
+	p.lineNumber++
+	if line.err != nil {
+		return p.stopAtInvalidLine(ctx, line.err)
+	}
+	if strings.TrimSpace(line.text) == "" {
+		return nil
+	}
+
+	if !p.AsJSON {
+		return p.publish(ctx, client.OutgoingMessage{Topic: p.Topic, Data: []byte(line.text)})
+	}
+	out, err := p.parseJSON(line.text)
+	if err != nil {
+		return p.stopAtInvalidLine(ctx, err)
+	}
+	return p.publish(ctx, out)
+}
+
+// stopAtInvalidLine says how many messages were sent before a line that failed with lineErr, and returns the error.
+func (p *linePublisher) stopAtInvalidLine(ctx context.Context, lineErr error) error {
+	drainErr := p.drain(ctx, 0) // finish the earlier messages first, so that the count is accurate
+	p.Infof("%s sent before this line, and no message after it", wording.CountWere(p.sent, "message"))
+	return errors.Join(drainErr, lineErr)
+}
+
+// publish sends a message in one of two ways:
 //   - In a durable room, and for the first message in any room, it waits for the result. It retries while the room is
 //     full.
 //   - Otherwise it leaves the message in flight, and waits only if too many are.
-func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
-	p.lineNumber++
-	out := client.OutgoingMessage{Topic: p.Topic, Data: []byte(line.text)}
-	err := line.err
-	if err == nil && strings.TrimSpace(line.text) == "" {
-		return nil
-	}
-	if err == nil && p.AsJSON {
-		out, err = p.parseJSON(line.text)
-	}
-	if err != nil {
-		// Finish the earlier messages first, so that the count is accurate.
-		err = errors.Join(p.drain(ctx, 0), err)
-		p.Infof("%s sent before this line, and no message after it", wording.CountWere(p.sent, "message"))
-		return err
-	}
-
+func (p *linePublisher) publish(ctx context.Context, out client.OutgoingMessage) error {
 	// The loop repeats only while the room is full.
 	for warned := false; ; warned = true {
 		p.inFlight = append(p.inFlight, p.room.PublishAsync(ctx, out))
@@ -367,7 +378,7 @@ func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
 			return p.drain(ctx, maxInFlightLines) // the second way: don't wait for this message
 		}
 		// The first way. Every earlier message was awaited too, so this one is alone in p.inFlight.
-		err = p.awaitAck(ctx, p.room, p.inFlight[0])
+		err := p.awaitAck(ctx, p.room, p.inFlight[0])
 		if bus.CodeOf(err) != bus.Conflict || !errors.Is(err, client.ErrRoomFull) {
 			return p.recordResult(err) // success, or any error other than a full room
 		}

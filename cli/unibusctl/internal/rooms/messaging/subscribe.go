@@ -109,14 +109,13 @@ func (s *Session) subscribeOnce(ctx context.Context, opts SubscribeOptions) (sta
 				s.Infof("Subscribed to room %s. Press Ctrl-C to stop.", opts.Room)
 			}
 		})
+
 		// After the restore of an older backup, a saved position can lie beyond the end of the room. If the position
 		// has a time, the subscription corrects it by itself. Without one, subscribing fails with Conflict. Turn that
 		// into a usage error, or systemd would keep restarting the command until the room's sequence numbers had caught
 		// up.
-		if !started &&
-			forwarder != nil && forwarder.CursorFile != "" && savedNext > 0 && // the position came from a cursor file
-			savedAt.IsZero() && // and has no time
-			bus.CodeOf(err) == bus.Conflict {
+		hasUntimedCursor := forwarder != nil && forwarder.CursorFile != "" && savedNext > 0 && savedAt.IsZero()
+		if !started && hasUntimedCursor && bus.CodeOf(err) == bus.Conflict {
 			return &clierr.UsageError{
 				Problem: err.Error(), Next: bus.Command("rm %s, then run the command again with --from set to the time of the backup", forwarder.CursorFile),
 			}
@@ -152,7 +151,8 @@ func (s *Session) consume(
 			return
 		}
 		err := handle(m)
-		if handled++; err != nil || handled == count {
+		handled++
+		if err != nil || handled == count {
 			done = true
 			result <- err
 		}
@@ -279,8 +279,8 @@ func (s *Session) History(ctx context.Context, id bus.RoomID, from *From, filter
 // (for a slice) and client.InOrder (for an iterator) restore the order in which they were sent, and drop the
 // duplicates.
 func (s *Session) printHistory(
-	ctx context.Context, members *memberCache, from From, filter Filter, limit int) (printed int, err error,
-) {
+	ctx context.Context, members *memberCache, from From, filter Filter, limit int,
+) (printed int, err error) {
 	if err := filter.checkTopic(); err != nil {
 		return 0, err
 	}
@@ -331,24 +331,31 @@ func (s *Session) printHistory(
 // start time to narrow the search. On error it also returns the matches so far.
 func (s *Session) FindNewest(
 	ctx context.Context, r *client.Room, filter Filter, match func(client.Message) bool,
-	limit int) (found []client.Message, err error,
-) {
+	limit int,
+) (found []client.Message, err error) {
 	reqCtx, cancel := s.WithTimeout(ctx, dialog.ReadTimeout)
 	defer cancel()
 
 	// The messages left to search have sequence numbers from first up to, but excluding, end.
 	first := uint64(1)
 	end, _, err := r.Cursor(reqCtx, client.FromNow())
-	if err == nil && !filter.Since.IsZero() {
+	if err != nil {
+		return nil, err
+	}
+	if !filter.Since.IsZero() {
 		first, _, err = r.Cursor(reqCtx, client.FromTime(filter.Since))
+		if err != nil {
+			return nil, err
+		}
 	}
 
 	// For a topic, start with a query for its newest messages, which the nodes can find without reading other topics.
 	topic := filter.topicHint()
-	if err == nil && topic != "" && !r.Encrypted() {
-		var newest []client.Message
-		var gaps []client.Gap
-		newest, gaps, err = r.HistoryPage(reqCtx, client.MessageQuery{Newest: true, Limit: min(limit, maxHistoryPage), Topic: topic})
+	if topic != "" && !r.Encrypted() {
+		newest, gaps, err := r.HistoryPage(reqCtx, client.MessageQuery{Newest: true, Limit: min(limit, maxHistoryPage), Topic: topic})
+		if err != nil {
+			return nil, err
+		}
 		if len(newest) > 0 && len(gaps) == 0 { // if there are gaps, let the scan below report them in order
 			end = newest[0].Seq
 			found = slices.DeleteFunc(newest, func(m client.Message) bool { return !match(m) })
@@ -356,7 +363,7 @@ func (s *Session) FindNewest(
 	}
 
 	// Scan backwards in growing batches, because deleted and non-matching messages may lie in between.
-	for step := uint64(limit); err == nil && end > first && len(found) < limit; step *= 4 {
+	for step := uint64(limit); end > first && len(found) < limit; step *= 4 {
 		begin := end - min(end-first, step)
 		var earlier []client.Message
 		for m, err := range s.readStored(ctx, r, client.MessageQuery{After: begin - 1, Topic: topic}, end, false /* fromCursor */) {
@@ -370,7 +377,7 @@ func (s *Session) FindNewest(
 		found = append(earlier, found...)
 		end = begin
 	}
-	return found[max(0, len(found)-limit):], err
+	return found[max(0, len(found)-limit):], nil
 }
 
 const (
@@ -392,7 +399,8 @@ func (s *Session) readStored(
 	return func(yield func(client.Message, error) bool) {
 		// The first page has query.Limit messages, if that is set. Each later page is four times as large, up to
 		// maxHistoryPage. query.After is the last sequence number read so far.
-		for pageSize := min(cmp.Or(query.Limit, maxHistoryPage), maxHistoryPage); query.After+1 < end; pageSize = min(4*pageSize, maxHistoryPage) {
+		pageSize := min(cmp.Or(query.Limit, maxHistoryPage), maxHistoryPage)
+		for query.After+1 < end {
 			query.Limit = int(min(uint64(pageSize), end-1-query.After)) // don't ask for more than is left before end
 			reqCtx, cancel := s.WithTimeout(ctx, dialog.ReadTimeout)
 			page, gaps, err := r.HistoryPage(reqCtx, query)
@@ -434,6 +442,7 @@ func (s *Session) readStored(
 			// Continue after this page. From here on, any expired message is one that we missed.
 			query = client.MessageQuery{After: last, Topic: query.Topic}
 			warnOfExpired = true
+			pageSize = min(4*pageSize, maxHistoryPage)
 		}
 	}
 }

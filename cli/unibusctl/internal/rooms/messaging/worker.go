@@ -307,30 +307,31 @@ func (w *worker) reportFailure(ctx, jobCtx context.Context, job *client.Job, fai
 	// A dead letter's reason has only the exit status, because the command's output may contain secrets.
 	code := exitCodeOf(failure)
 	reason := "the command did not finish"
-	if exit := new(exec.ExitError); errors.As(failure, &exit) {
+	if exit, ok := errors.AsType[*exec.ExitError](failure); ok {
 		reason = exit.String()
 	}
 
 	// If the command itself is broken, stop the worker. Otherwise every job would fail and become a dead letter.
-	if code == exitNotFound || code == exitNotExecutable || code == exitShellError || errors.As(failure, new(*supervisor.StartError)) {
+	neverStarted := errors.As(failure, new(*supervisor.StartError))
+	if neverStarted || code == exitNotFound || code == exitNotExecutable || code == exitShellError {
 		if commandErr := w.health.diagnose(jobCtx); commandErr != nil {
 			w.stop(bus.E(bus.Invalid, "the command cannot be run: %w", commandErr))
 		}
 	}
 
-	// The first two cases continue below to terminate the job. The others hand it back.
 	isLast, err := job.IsLastDelivery(jobCtx)
 	switch {
 	case code == exitBadJob: // the command says that retrying won't help
+		return w.terminate(jobCtx, job, reason, failure)
 	case isLast && err == nil: // no attempts are left. If the limit is unknown, the servers enforce it
-		reason = fmt.Sprintf("%s in delivery %d, the last one", reason, job.Deliveries)
+		return w.terminate(jobCtx, job, fmt.Sprintf("%s in delivery %d, the last one", reason, job.Deliveries), failure)
 	case ctx.Err() != nil && jobCtx.Err() != nil: // stopping the worker has interrupted the command
 		w.Infof("job %d is handed back to the queue", job.Seq)
 		return job.Nak(jobCtx)
 	case ctx.Err() != nil: // the command failed while the worker was stopping
 		w.Infof("job %d is handed back to the queue: %v", job.Seq, failure)
 		return job.Nak(jobCtx)
-	case errors.As(failure, new(*supervisor.StartError)):
+	case neverStarted:
 		w.Infof("WARNING: job %d is handed back to the queue: %v", job.Seq, failure)
 		return job.NakWithDelay(jobCtx, startFailureDelay)
 	default:
@@ -338,8 +339,11 @@ func (w *worker) reportFailure(ctx, jobCtx context.Context, job *client.Job, fai
 		w.Infof("WARNING: job %d failed on delivery attempt %d: %v; retrying in %s", job.Seq, job.Deliveries, failure, delay)
 		return job.NakWithDelay(jobCtx, delay)
 	}
+}
 
-	if err := job.Term(jobCtx, reason); err != nil {
+// terminate makes a failed job a dead letter with the given reason, and prints a warning.
+func (w *worker) terminate(ctx context.Context, job *client.Job, reason string, failure error) error {
+	if err := job.Term(ctx, reason); err != nil {
 		w.Infof("WARNING: job %d has failed permanently: %v", job.Seq, failure)
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/lists"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/cli/unibusctl/internal/rooms/ntfy"
 	"unibus.internal/internal/natsd/stream"
@@ -51,7 +52,7 @@ func (s *scheduler) buttonPayload(shown []alertGroup, now time.Time) (payload st
 	// Prefer a range of sequence numbers, FIRST-LAST, because it is shorter than a list of IDs. The range must
 	// contain no other alert. It must also have no gap that a late message could fill, since messages from different
 	// senders can arrive out of order. There is no gap below s.next.
-	inRange := filter(s.open, func(t *trackedAlert) bool { return first <= t.Seq && t.Seq <= last })
+	inRange := lists.Filter(s.open, func(t *trackedAlert) bool { return first <= t.Seq && t.Seq <= last })
 	if len(inRange) == len(shownAlerts) && (first == last || last < s.next) {
 		return fmt.Sprintf("%d-%d", first, last), sentAt
 	}
@@ -77,14 +78,14 @@ func (s *scheduler) selectPressed(press verifiedPress, now time.Time) []alerts.A
 	if firstText, lastText, isRange := strings.Cut(press.payload, "-"); isRange {
 		first, _ := strconv.ParseUint(firstText, 10, 64)
 		last, _ := strconv.ParseUint(lastText, 10, 64)
-		covered = filter(s.state.Open(), func(a alerts.Alert) bool { return first <= a.Seq && a.Seq <= last })
+		covered = lists.Filter(s.state.Open(), func(a alerts.Alert) bool { return first <= a.Seq && a.Seq <= last })
 	} else if selection, ok := alerts.ParseSelection(press.payload); ok {
 		covered = s.state.Select(selection)
 	}
 
 	// Skip access requests that were granted automatically and need no action, alerts that aren't firing, and alerts
 	// that became due (again) after the notification was sent.
-	return filter(covered, func(a alerts.Alert) bool {
+	return lists.Filter(covered, func(a alerts.Alert) bool {
 		return !a.AutoGranted && a.Status(now) == alerts.Firing && a.DueAt().Unix() <= press.sentAt().Unix()
 	})
 }

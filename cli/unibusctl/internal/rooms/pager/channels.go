@@ -89,19 +89,25 @@ func (c *channels) sendAll(ctx context.Context, deliveries []delivery) []route {
 		return accepted
 	}
 
-	// A channel's problem is cleared only if it has delivered something.
-	if err := cmp.Or(ntfyErrs...); err != nil {
-		c.status.set(checkSending, fmt.Errorf("a notification was not sent: %w", err))
+	c.updateStatus(accepted, cmp.Or(ntfyErrs...), cmp.Or(execErrs...))
+	return accepted
+}
+
+// updateStatus records the health of both channels after a round of notifications, given the first error of each. A
+// channel's problem is cleared only if it has delivered something.
+func (c *channels) updateStatus(accepted []route, ntfyErr, execErr error) {
+	if ntfyErr != nil {
+		c.status.set(checkSending, fmt.Errorf("a notification was not sent: %w", ntfyErr))
 	} else if slices.ContainsFunc(accepted, func(r route) bool { return r.ntfy }) {
 		c.status.set(checkSending, nil)
 	}
-	if err := cmp.Or(execErrs...); err != nil {
-		c.status.set(checkCommand, fmt.Errorf("the command has failed: %w", err))
-		c.command.PrintFailureOutput("command", err)
+
+	if execErr != nil {
+		c.status.set(checkCommand, fmt.Errorf("the command has failed: %w", execErr))
+		c.command.PrintFailureOutput("command", execErr)
 	} else if slices.ContainsFunc(accepted, func(r route) bool { return r.exec }) {
 		c.status.set(checkCommand, nil)
 	}
-	return accepted
 }
 
 func (c *channels) runCommand(ctx context.Context, d delivery) error {

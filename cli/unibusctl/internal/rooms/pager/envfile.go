@@ -53,7 +53,8 @@ func ParseEnvFile(data []byte) (file EnvFile, err error) {
 		// the value.
 		assignment.BeforeComment = valueBeforeComment(rest[strings.IndexByte(rest, '=')+1:])
 		var isClosed bool
-		if assignment.Value, rest, isClosed = cutValue(rest[len(match[0]):]); !isClosed {
+		assignment.Value, rest, isClosed = cutValue(rest[len(match[0]):])
+		if !isClosed {
 			return EnvFile{}, bus.E(bus.Invalid, "line %d: the value of %s is missing its closing quote", lineNumber, assignment.Name)
 		}
 		if strings.ContainsRune(assignment.Value, 0) {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/lists"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 )
 
@@ -131,7 +132,7 @@ func (l *lane) notificationOf(user bus.Handle) *phoneNotification {
 }
 
 func (p *phoneNotification) undeletedAlerts() []*trackedAlert {
-	return filter(p.alerts, func(t *trackedAlert) bool { return !t.isDeleted })
+	return lists.Filter(p.alerts, func(t *trackedAlert) bool { return !t.isDeleted })
 }
 
 // add adds alerts to the notification. It keeps earlier alerts that are still open, so that the user is told when they end.
@@ -140,5 +141,5 @@ func (p *phoneNotification) add(added []*trackedAlert) {
 	for _, t := range added {
 		isAdded[t] = true
 	}
-	p.alerts = append(filter(p.alerts, func(t *trackedAlert) bool { return !t.hasEnded && !isAdded[t] }), added...)
+	p.alerts = append(lists.Filter(p.alerts, func(t *trackedAlert) bool { return !t.hasEnded && !isAdded[t] }), added...)
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/lists"
 	"unibus.internal/cli/unibusctl/internal/rooms/ntfy"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -116,7 +117,7 @@ func (p *pager) handleRosterChange() {
 func (p *pager) unconfirmed(people []bus.Handle) []bus.Handle {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return filter(people, func(h bus.Handle) bool { return p.opts.Ntfy != nil && !p.persistent.Confirmed[p.opts.Ntfy.PhoneID(h)] })
+	return lists.Filter(people, func(h bus.Handle) bool { return p.opts.Ntfy != nil && !p.persistent.Confirmed[p.opts.Ntfy.PhoneID(h)] })
 }
 
 // describeSchedule returns lines for the log that say who is paged at each escalation step, and when.
@@ -318,7 +319,7 @@ func (p *pager) announceRosterNotes(ctx context.Context) {
 	// Remember only the notes that still apply, so that a problem is announced again if it returns.
 	notes := p.cachedRoster().notesAt(p.now())
 	p.mu.Lock()
-	newNotes := filter(notes, func(n rosterNote) bool { return !p.persistent.Announced[n.key] })
+	newNotes := lists.Filter(notes, func(n rosterNote) bool { return !p.persistent.Announced[n.key] })
 	clear(p.persistent.Announced)
 	for _, n := range notes {
 		p.persistent.Announced[n.key] = true

@@ -8,6 +8,7 @@ import (
 	"unicode"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/lists"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 )
 
@@ -78,7 +79,7 @@ func composePage(room bus.RoomID, due []*trackedAlert, skipped []skippedUser) co
 	if lead.Description != lead.Summary {
 		lines = append(lines, clipLine(lead.Description, maxDescriptionBytes))
 	}
-	page.text = strings.Join(filter(append(lines, page.link), func(s string) bool { return s != "" }), "\n")
+	page.text = strings.Join(lists.Filter(append(lines, page.link), func(s string) bool { return s != "" }), "\n")
 
 	// Add one line for each further group of alerts, as long as there is room.
 	hidden := len(due) - len(groups[0])

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/lists"
 	"unibus.internal/cli/unibusctl/internal/rooms/ntfy"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -66,9 +67,11 @@ func (p *pager) reportOutage(ctx context.Context, o *outage, cause error) {
 		o.notified = nil
 		o.pageAllAgainAt = localNow.Add(o.interval)
 	}
+
 	// Page those on the first escalation step who haven't been notified yet. Look up who is on call each time, because
 	// a shift can end during the outage.
-	recipients := filter(p.cachedRoster().scheduleAt(p.now()).peopleAt(1), func(h bus.Handle) bool { return !slices.Contains(o.notified, h) })
+	firstStep := p.cachedRoster().scheduleAt(p.now()).peopleAt(1)
+	recipients := lists.Filter(firstStep, func(h bus.Handle) bool { return !slices.Contains(o.notified, h) })
 	if len(recipients) == 0 {
 		return
 	}
@@ -89,15 +92,21 @@ func (p *pager) reportOutage(ctx context.Context, o *outage, cause error) {
 	o.notified = append(o.notified, haveNotice...)
 	o.nextAttemptAt = time.Now().Add(minRetryInterval)
 
-	// Delete the push notification (ntfy) that each of those users got last time, so that the notices don't pile up.
+	// Delete the push notification that each of those users got last time, so that the notices don't pile up.
+	p.channels.deleteAll(ctx, o.recordNotices(id, sentByUs))
+}
+
+// recordNotices remembers that the notice id has reached the users in sent, over those channels. It returns the ID of each
+// user's earlier push notification (ntfy) that the notice replaces.
+func (o *outage) recordNotices(id string, sent map[bus.Handle]route) map[bus.Handle]string {
 	replaced := map[bus.Handle]string{}
-	for user, via := range sentByUs {
+	for user, via := range sent {
 		if old := o.sentNotices[user]; old != nil && old.via.ntfy && via.ntfy {
 			replaced[user] = old.id
 		}
 		o.sentNotices[user] = &phoneNotification{id: id, via: via}
 	}
-	p.channels.deleteAll(ctx, replaced)
+	return replaced
 }
 
 // reportRecovery ends outage o, and replaces the notifications sent about it with silent ones that announce the recovery.

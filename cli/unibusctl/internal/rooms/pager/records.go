@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/lists"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 )
 
@@ -57,7 +58,7 @@ func (s *scheduler) publishRecord(ctx context.Context, paging *lane, page outgoi
 
 	// A user is reached by a push notification to their phone, by the operator's shell command, or both. Point out
 	// those who got only the push, and never confirmed that their phone receives pages.
-	byPhoneOnly := filter(result.reached, func(h bus.Handle) bool { return !slices.Contains(result.reachedByCommand, h) })
+	byPhoneOnly := lists.Filter(result.reached, func(h bus.Handle) bool { return !slices.Contains(result.reachedByCommand, h) })
 	if unconfirmed := s.cluster.unconfirmed(byPhoneOnly); unconfirmed != nil {
 		text += ". No confirmed phone: " + joinHandles(unconfirmed, ", ")
 	}
@@ -114,7 +115,7 @@ func (s *scheduler) applyRecord(m client.Message, record pageRecord) {
 	// was for. Adopt the state there, and mark the alerts that the page covered as paged.
 	s.syncOpenAlerts()
 	for _, l := range []*lane{s.lanes[kindPage], s.lanes[kindRequest]} {
-		due := filter(s.dueAlerts(l, m.Time), func(t *trackedAlert) bool { return t.Seq <= record.lastSeq })
+		due := lists.Filter(s.dueAlerts(l, m.Time), func(t *trackedAlert) bool { return t.Seq <= record.lastSeq })
 		belongsToLane := isFromOlderRelease || strings.HasPrefix(id, notificationPrefix(s.opts.Room, l.kind))
 		if len(due) == 0 || !belongsToLane {
 			continue

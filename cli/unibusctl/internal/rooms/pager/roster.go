@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/lists"
 )
 
 // roster is a snapshot of the members of the alert room and of the rooms named by --first, from which the pager decides whom
@@ -157,7 +158,7 @@ func (r roster) scheduleAt(now time.Time) (s schedule) {
 		// Afterwards is the role that a member keeps when the requested access ends. Leave out those who then have
 		// none.
 		members := slices.DeleteFunc(r.activePeople(room.Members, now), func(m bus.MemberInfo) bool { return isByRequest(m) && m.Afterwards == "" })
-		shift := filter(members, isOnShift)
+		shift := lists.Filter(members, isOnShift)
 		noteUnpageable(shift, alwaysAProblem)
 		if people := pageableAmong(shift); people != nil {
 			s.addStep("on call in room "+string(room.Room), people)
@@ -172,7 +173,7 @@ func (r roster) scheduleAt(now time.Time) (s schedule) {
 	// Step 2: The alert room's shift. team is the members who may write there, except those who may only because of an
 	// access request.
 	team := slices.DeleteFunc(r.writers(now), func(m bus.MemberInfo) bool { return isByRequest(m) && !m.Afterwards.MayPublish() })
-	shift := filter(team, isOnShift)
+	shift := lists.Filter(team, isOnShift)
 	noteUnpageable(shift, alwaysAProblem)
 	s.addStep("on call", pageableAmong(shift))
 	// Members outside the shift matter only if there is no step yet, because then the whole team is on call. Even so,
@@ -258,14 +259,4 @@ func joinHandles(all []bus.Handle, separator string) string {
 		names[i] = string(h)
 	}
 	return strings.Join(names, separator)
-}
-
-// filter returns the matching elements in a new slice.
-func filter[T any](all []T, match func(T) bool) (out []T) {
-	for _, v := range all {
-		if match(v) {
-			out = append(out, v)
-		}
-	}
-	return out
 }

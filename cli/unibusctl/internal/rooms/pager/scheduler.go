@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/lists"
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/cli/unibusctl/internal/rooms/ntfy"
@@ -169,7 +170,7 @@ func (s *scheduler) kindOf(t *trackedAlert) string {
 
 // dueAlerts returns the firing alerts that belong to lane l, that is, those that are neither acknowledged nor snoozed.
 func (s *scheduler) dueAlerts(l *lane, now time.Time) []*trackedAlert {
-	return filter(s.open, func(t *trackedAlert) bool { return t.isFiring(now) && s.kindOf(t) == l.kind })
+	return lists.Filter(s.open, func(t *trackedAlert) bool { return t.isFiring(now) && s.kindOf(t) == l.kind })
 }
 
 // summarizeDue describes the unacknowledged alerts in due, for deciding when to send the next page.
@@ -260,7 +261,7 @@ func (s *scheduler) sendPage(ctx context.Context, l *lane, isRetry bool) {
 	members := s.cluster.currentRoster(ctx)
 	due := s.dueAlertsExceptDeleted(ctx, l)
 	if isRetry { // newer alerts must go to everyone in the step, so leave them out of a retry
-		due = filter(due, (*trackedAlert).isPaged)
+		due = lists.Filter(due, (*trackedAlert).isPaged)
 	}
 	if len(due) == 0 {
 		return
@@ -277,7 +278,7 @@ func (s *scheduler) sendPage(ctx context.Context, l *lane, isRetry bool) {
 		recipients = append(recipients, s.recipients(ctx, l, due, members, summary.hasNew)...)
 	}
 	pageable := members.pageable(now)
-	recipients = filter(sortHandles(recipients), func(h bus.Handle) bool { return slices.Contains(pageable, h) })
+	recipients = lists.Filter(sortHandles(recipients), func(h bus.Handle) bool { return slices.Contains(pageable, h) })
 
 	// Compose the page, and send it to each recipient. It also names the people who are on call but can't be paged
 	// (onCall.skipped).
@@ -288,12 +289,7 @@ func (s *scheduler) sendPage(ctx context.Context, l *lane, isRetry bool) {
 
 	// The text has room for only some of the alerts. page.shown lists those, in groups.
 	markPaged(due, slices.Concat(page.shown...))
-	deliveries := make([]delivery, len(recipients))
-	for i, user := range recipients {
-		deliveries[i] = delivery{Notification: s.buildNotification(user, page.id, page.content, now), via: s.channels.channelsForStep(l.step), unackedCount: len(due)}
-		deliveries[i].Urgent = true
-	}
-	accepted := s.channels.sendAll(ctx, deliveries)
+	accepted := s.channels.sendAll(ctx, s.buildDeliveries(page, recipients, l.step, now))
 	if ctx.Err() != nil {
 		return
 	}
@@ -312,6 +308,18 @@ func (s *scheduler) sendPage(ctx context.Context, l *lane, isRetry bool) {
 
 	// Delete the notifications that this page replaces. Do it last, so that a phone is never without a notification.
 	s.channels.deleteAll(ctx, result.replaced)
+}
+
+// buildDeliveries returns an urgent notification of page for each recipient, over the channels of the escalation step.
+func (s *scheduler) buildDeliveries(page outgoingPage, recipients []bus.Handle, step int, now time.Time) []delivery {
+	deliveries := make([]delivery, len(recipients))
+	for i, user := range recipients {
+		deliveries[i] = delivery{
+			Notification: s.buildNotification(user, page.id, page.content, now), via: s.channels.channelsForStep(step), unackedCount: len(page.due),
+		}
+		deliveries[i].Urgent = true
+	}
+	return deliveries
 }
 
 func compareSeq(a, b *trackedAlert) int { return cmp.Compare(a.Seq, b.Seq) }
@@ -373,7 +381,7 @@ func (s *scheduler) recipients(ctx context.Context, l *lane, due []*trackedAlert
 
 func (s *scheduler) pageableOwners(ctx context.Context, room bus.RoomID, members roster) []bus.Handle {
 	pageable := members.pageable(s.now())
-	return filter(s.cluster.owners(ctx, room), func(h bus.Handle) bool { return slices.Contains(pageable, h) })
+	return lists.Filter(s.cluster.owners(ctx, room), func(h bus.Handle) bool { return slices.Contains(pageable, h) })
 }
 
 // buildNotification returns the notification that shows c to one user. If c shows alerts and the ntfy push service is

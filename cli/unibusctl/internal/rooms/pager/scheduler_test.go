@@ -20,6 +20,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/lists"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 )
 
@@ -394,7 +395,7 @@ func TestEveryFiringAlertRings(t *testing.T) {
 			for name, severity := range severities {
 				from, isOpen := dueFrom[name]
 				names := func(m received) bool { return m.sounds && strings.Contains(m.Message, name) }
-				for _, m := range filter(s.received[before:], names) {
+				for _, m := range lists.Filter(s.received[before:], names) {
 					if !isOpen || severity == "info" || m.at.Before(from) {
 						t.Fatalf("seed %d: %s rings at %s, and is due from %s", seed, name, m.at, from)
 					}
@@ -404,7 +405,7 @@ func TestEveryFiringAlertRings(t *testing.T) {
 						continue
 					}
 					deadline := from.Add(limit)
-					if all := filter(s.rings(who), func(m received) bool { return names(m) && !m.at.Before(from) }); all != nil {
+					if all := lists.Filter(s.rings(who), func(m received) bool { return names(m) && !m.at.Before(from) }); all != nil {
 						if first := all[0].at; first.After(deadline.Add(time.Second)) {
 							t.Fatalf("seed %d: %s is due from %s, and rings for %s at %s", seed, name, from, who, first)
 						}

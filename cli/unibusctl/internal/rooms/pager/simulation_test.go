@@ -20,6 +20,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/lists"
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/cli/unibusctl/internal/rooms/forward"
@@ -153,7 +154,7 @@ func (s *simulation) unconfirmed([]bus.Handle) []bus.Handle           { return n
 func (s *simulation) isStillActive(context.Context) bool              { return true }
 
 func (s *simulation) deleted(_ context.Context, seqs []uint64) []uint64 {
-	return filter(seqs, func(seq uint64) bool { return slices.Contains(s.deletedSeqs, seq) })
+	return lists.Filter(seqs, func(seq uint64) bool { return slices.Contains(s.deletedSeqs, seq) })
 }
 
 func (s *simulation) publishAsync(_ context.Context, m client.OutgoingMessage) { s.store(pagerKey, m) }
@@ -240,7 +241,7 @@ func (s *simulation) post(all ...[]testAlert) uint64 {
 
 // act applies an action of ann to the alerts with a name.
 func (s *simulation) act(action alerts.Action, name string) {
-	for _, m := range s.state.Messages(action, filter(s.state.Open(), func(a alerts.Alert) bool { return a.Name == name })) {
+	for _, m := range s.state.Messages(action, lists.Filter(s.state.Open(), func(a alerts.Alert) bool { return a.Name == name })) {
 		s.store(keyFor("ann"), m)
 	}
 	s.pass(0)
@@ -267,12 +268,12 @@ func (s *simulation) press(n received) (names []string) {
 
 // rings returns the notifications that have made a sound on a person's phone.
 func (s *simulation) rings(who bus.Handle) []received {
-	return filter(s.received, func(m received) bool { return m.to == who && m.sounds })
+	return lists.Filter(s.received, func(m received) bool { return m.to == who && m.sounds })
 }
 
 // last returns the newest notification of a person.
 func (s *simulation) last(who bus.Handle) received {
-	all := filter(s.received, func(m received) bool { return m.to == who && !m.isDelete })
+	all := lists.Filter(s.received, func(m received) bool { return m.to == who && !m.isDelete })
 	if len(all) == 0 {
 		return received{}
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/lists"
 )
 
 const (
@@ -32,7 +33,7 @@ func (s *scheduler) queueInfoNotifications(ctx context.Context, now time.Time) {
 	members := s.cluster.cachedRoster()
 
 	// These alerts never page, so their pagedDueAt serves as a flag: zero means not announced yet.
-	unannounced := filter(s.open, func(t *trackedAlert) bool {
+	unannounced := lists.Filter(s.open, func(t *trackedAlert) bool {
 		isReportable := t.AutoGranted || t.isFiring(now)
 		return isReportable && t.pagedDueAt.IsZero() && s.kindOf(t) == kindInfo
 	})
@@ -82,7 +83,7 @@ func (s *scheduler) collectUpdates(now time.Time) (updates []pendingUpdate) {
 		for user, phone := range l.phones {
 			// An alert counts as deleted if its room message was. Informational alerts never page.
 			undeleted := phone.undeletedAlerts()
-			stillPaging := filter(undeleted, func(t *trackedAlert) bool { return l.kind != kindInfo && t.isFiring(now) })
+			stillPaging := lists.Filter(undeleted, func(t *trackedAlert) bool { return l.kind != kindInfo && t.isFiring(now) })
 			update := pendingUpdate{to: user, lane: l, phone: phone, showsDeletedText: len(undeleted) < len(phone.alerts)}
 
 			switch {

@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/lists"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -89,21 +90,7 @@ func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
 	incoming := make(chan client.Message, queueLength)
 	deletions := make(chan uint64, queueLength)
 	requests := make(chan []bus.AccessRequestInfo)
-	sub, err := w.room.Subscribe(ctx, client.SubscribeOptions{
-		From: client.FromCursor(next, at), OnStall: func(why error) { w.status.set(checkSubscription, why) },
-		OnGap: func(g client.Gap) { w.WarnAlways("%v", g.Err()) },
-		OnHidden: func(seq uint64) { // a message was deleted
-			select {
-			case deletions <- seq:
-			default: // the queue is full, but dueAlertsExceptDeleted will find the deletion before the next repeated page
-			}
-		},
-	}, func(m client.Message) {
-		select {
-		case incoming <- m:
-		case <-ctx.Done():
-		}
-	})
+	sub, err := w.subscribe(ctx, client.FromCursor(next, at), incoming, deletions)
 	if err != nil {
 		return err
 	}
@@ -164,6 +151,28 @@ func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
 			w.opts.Forwarder.Lease.Advance(w.scheduler.state.Cursor(next, at))
 		}
 	}
+}
+
+// subscribe sends the room's messages to incoming, starting at from, and the sequence numbers of deleted messages to
+// deletions.
+func (w *worker) subscribe(
+	ctx context.Context, from client.StartPosition, incoming chan<- client.Message, deletions chan<- uint64,
+) (*client.RoomSubscription, error) {
+	return w.room.Subscribe(ctx, client.SubscribeOptions{
+		From: from, OnStall: func(why error) { w.status.set(checkSubscription, why) },
+		OnGap: func(g client.Gap) { w.WarnAlways("%v", g.Err()) },
+		OnHidden: func(seq uint64) { // a message was deleted
+			select {
+			case deletions <- seq:
+			default: // the queue is full, but dueAlertsExceptDeleted will find the deletion before the next repeated page
+			}
+		},
+	}, func(m client.Message) {
+		select {
+		case incoming <- m:
+		case <-ctx.Done():
+		}
+	})
 }
 
 // apply passes a message from the alert room to the scheduler, together with its sender's membership. It returns the
@@ -317,7 +326,7 @@ func (w *worker) deleted(ctx context.Context, seqs []uint64) []uint64 {
 	}
 	running.Wait()
 
-	return filter(deletedSeqs, func(seq uint64) bool { return seq > 0 })
+	return lists.Filter(deletedSeqs, func(seq uint64) bool { return seq > 0 })
 }
 
 func (w *worker) isStillActive(ctx context.Context) bool {
