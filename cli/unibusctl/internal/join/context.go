@@ -69,23 +69,39 @@ func RotateContexts(con Console, oldKey, newKey bus.UserKey) (names []string, er
 	for _, entry := range entries {
 		path := filepath.Join(dir, entry.Name())
 		name, isContext := strings.CutSuffix(entry.Name(), ".json")
-		data, err := userfile.ReadText(path)
-		var fields map[string]any
-		if !isContext || err != nil || json.Unmarshal(data, &fields) != nil || fields["inbox_prefix"] != protocol.InboxPrefix(oldKey) {
+		if !isContext {
+			continue
+		}
+		fields := readContextFields(path)
+		if fields["inbox_prefix"] != protocol.InboxPrefix(oldKey) {
 			continue
 		}
 
 		fields["inbox_prefix"] = protocol.InboxPrefix(newKey)
 		fields["jetstream_api_prefix"] = protocol.JetStreamPrefix(newKey)
-		if data, err = json.MarshalIndent(fields, "", "  "); err == nil {
-			err = localfile.Replace(path, append(data, '\n'), 0o600)
-		}
+		data, err := json.MarshalIndent(fields, "", "  ")
 		if err != nil {
+			return names, err
+		}
+		if err := localfile.Replace(path, append(data, '\n'), 0o600); err != nil {
 			return names, err
 		}
 		names = append(names, name)
 	}
 	return names, nil
+}
+
+// readContextFields returns all fields of the context file at path, or none if it can't be read.
+func readContextFields(path string) map[string]any {
+	data, err := userfile.ReadText(path)
+	if err != nil {
+		return nil
+	}
+	var fields map[string]any
+	if err := json.Unmarshal(data, &fields); err != nil {
+		return nil
+	}
+	return fields
 }
 
 // Write saves n as a context of the nats CLI, and returns the context's name and path.
@@ -96,17 +112,15 @@ func RotateContexts(con Console, oldKey, newKey bus.UserKey) (names []string, er
 func (n NATSContext) Write(con Console, owner, name string, makeDefault bool) (contextName, path string, err error) {
 	n.Description = "unibus: " + owner
 
-	// Make the paths of the key file and the CA file absolute, so that the context works from any directory.
-	for _, filePath := range []*string{&n.NKey, &n.CA} {
-		// The CA can also be a keyword for the system's CAs, which the nats CLI uses if the field is empty.
-		if filePath == &n.CA && n.CA == protocol.SystemCA {
-			n.CA = ""
-			continue
-		}
-		if con.IsStdin(*filePath) {
-			return "", "", clierr.Usagef("a nats context stores file names, so its key and CA can't be read from stdin (-)")
-		}
-		if *filePath, err = filepath.Abs(*filePath); err != nil {
+	n.NKey, err = absoluteContextPath(con, n.NKey)
+	if err != nil {
+		return "", "", err
+	}
+	if n.CA == protocol.SystemCA {
+		n.CA = "" // the nats CLI uses the system's CAs if the field is empty
+	} else {
+		n.CA, err = absoluteContextPath(con, n.CA)
+		if err != nil {
 			return "", "", err
 		}
 	}
@@ -146,6 +160,14 @@ func (n NATSContext) Write(con Console, owner, name string, makeDefault bool) (c
 	return name, path, nil
 }
 
+// absoluteContextPath makes the path of a key or CA file absolute, so that a context works from any directory.
+func absoluteContextPath(con Console, path string) (string, error) {
+	if con.IsStdin(path) {
+		return "", clierr.Usagef("a nats context stores file names, so its key and CA can't be read from stdin (-)")
+	}
+	return filepath.Abs(path)
+}
+
 // ForAccount returns a copy of n's connection settings that logs in to the account of grant, and the label to pass to
 // Write. The label is chosen so that it doesn't replace another user's context, or one that `unibusctl user context`
 // writes.
@@ -183,9 +205,10 @@ func (n NATSContext) wouldChangeUser(con Console, label string) bool {
 // readContext reads a context from the configuration directory of the nats CLI. ok is false if it is missing or unreadable.
 func readContext(dir, name string) (n NATSContext, ok bool) {
 	data, err := userfile.ReadText(filepath.Join(dir, "context", name+".json"))
-	if err == nil {
-		err = json.Unmarshal(data, &n)
+	if err != nil {
+		return n, false
 	}
+	err = json.Unmarshal(data, &n)
 	return n, err == nil
 }
 

@@ -391,8 +391,7 @@ func (s *Session) Redeem(ctx context.Context, api *client.Client) (r Result, err
 		}
 	}
 
-	// An authentication error without a hint means that the invite was rejected. One with a hint has another cause.
-	if e := new(bus.Error); errors.As(err, &e) && e.Code == bus.Unauthenticated && e.Hint == "" {
+	if isUnexplainedRejection(err) {
 		if s.NewKey && s.hasTemporaryProfile() {
 			_ = os.RemoveAll(s.Profile.Dir) // the key was never registered
 		}
@@ -400,16 +399,36 @@ func (s *Session) Redeem(ctx context.Context, api *client.Client) (r Result, err
 			WithHint("ask the person who invited you for a new one. If it is a reusable invite, an admin can run invite renew")
 	}
 
-	if err == nil {
-		r.User, err = api.Me(ctx)
+	if err != nil {
+		return r, err
 	}
-	if err == nil {
-		err = s.renameAndSelectProfile(string(r.User.Handle))
+
+	err = s.finishRegistration(ctx, api, &r)
+	return r, err
+}
+
+// isUnexplainedRejection reports whether err means that the cluster rejected the invite or token. An authentication
+// error with a hint has another cause, and already explains itself.
+func isUnexplainedRejection(err error) bool {
+	e, ok := errors.AsType[*bus.Error](err)
+	return ok && e.Code == bus.Unauthenticated && e.Hint == ""
+}
+
+// finishRegistration reads the user whose key has just been registered, and gives the profile its final name. It
+// records both in r.
+func (s *Session) finishRegistration(ctx context.Context, api *client.Client, r *Result) (err error) {
+	r.User, err = api.Me(ctx)
+	if err != nil {
+		return err
 	}
+	if err := s.renameAndSelectProfile(string(r.User.Handle)); err != nil {
+		return err
+	}
+
 	r.Profile = s.Profile.Name
 	r.Identity = s.Profile.Identity
 	r.CA = s.Profile.CA
-	return r, err
+	return nil
 }
 
 // Connect is the last step of joining. It makes a trial connection as the new user, and writes contexts for the nats
@@ -427,24 +446,30 @@ func (s *Session) Connect(ctx context.Context, id sig.Signer, r *Result) (err er
 	r.AccountContext = s.writeAccountContext(natsContext, r.User)
 	makeDefault := s.SelectContext && r.AccountContext == ""
 	// Write the normal context. A failure is only a warning, because unibusctl and Go applications don't need it.
-	if r.Context, r.ContextFile, err = natsContext.Write(s.Console, string(r.User.Handle), s.Context, makeDefault); err != nil {
+	r.Context, r.ContextFile, err = natsContext.Write(s.Console, string(r.User.Handle), s.Context, makeDefault)
+	if err != nil {
 		s.Infof("WARNING: the nats CLI gets no context, because it couldn't be written: %v", err)
 	}
 
-	// Report a failed connection. If the user has a default account but no grant for it, that is the reason.
-	isDefault := func(g bus.GrantInfo) bool { return g.Default }
-	if account := r.User.DefaultAccount; connectErr != nil && account != "" && !slices.ContainsFunc(r.User.Grants, isDefault) {
-		return bus.E(bus.Forbidden, "user %s is registered, but can't connect because they no longer have access to their "+
-			"default account %s",
-			r.User.Handle, account).
-			WithHint("ask an admin to run: unibusctl account grant %s %s --read-only", account, r.User.Handle)
-	}
-	if cause := connectErr; cause != nil {
-		return bus.E(bus.Unavailable, "user %s is registered, but cannot connect to NATS yet: %w", r.User.Handle, cause).
-			WithHint("repeat the command. If it fails again, ask the person who invited you whether a firewall blocks %s, or for the right --nats-url", nodes.WithoutUserinfo(s.NATSURL))
+	if connectErr != nil {
+		return s.explainConnectFailure(r.User, connectErr)
 	}
 	r.Server = server
 	return nil
+}
+
+// explainConnectFailure returns the error for a registered user whose trial connection failed with cause.
+func (s *Session) explainConnectFailure(user bus.UserDetail, cause error) error {
+	// If the user has a default account but no grant for it, that is the reason.
+	isDefault := func(g bus.GrantInfo) bool { return g.Default }
+	if account := user.DefaultAccount; account != "" && !slices.ContainsFunc(user.Grants, isDefault) {
+		return bus.E(bus.Forbidden, "user %s is registered, but can't connect because they no longer have access to their "+
+			"default account %s",
+			user.Handle, account).
+			WithHint("ask an admin to run: unibusctl account grant %s %s --read-only", account, user.Handle)
+	}
+	return bus.E(bus.Unavailable, "user %s is registered, but cannot connect to NATS yet: %w", user.Handle, cause).
+		WithHint("repeat the command. If it fails again, ask the person who invited you whether a firewall blocks %s, or for the right --nats-url", nodes.WithoutUserinfo(s.NATSURL))
 }
 
 // writeAccountContext helps a person who was invited only to one application account. Their normal nats CLI context

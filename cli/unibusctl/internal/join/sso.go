@@ -7,7 +7,6 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
-	"errors"
 	"fmt"
 	"maps"
 	"net"
@@ -341,22 +340,16 @@ func (s *Session) SignIn(ctx context.Context, api *client.Client, auth Authoriza
 		request.AccessToken = auth.tokens.Access
 	}
 	r.Change, err = api.SignIn(ctx, request)
-	if e := new(bus.Error); errors.As(err, &e) && e.Code == bus.Unauthenticated && e.Hint == "" { // an error with a hint already explains itself
+	if isUnexplainedRejection(err) {
 		return r, bus.E(bus.Unauthenticated, "the cluster rejected the token from your identity provider").
 			WithHint("%s; if it fails again, ask an admin to run unibusctl sso test, or journalctl -u unibus-membership",
 				bus.ShellLiteral(s.Invoked().Command))
 	}
 
-	if err == nil {
-		r.User, err = api.Me(ctx)
-	}
-	if err == nil {
-		err = s.renameAndSelectProfile(string(r.User.Handle))
-	}
-	r.Profile = s.Profile.Name
-	r.Identity = s.Profile.Identity
-	r.CA = s.Profile.CA
 	if err != nil {
+		return r, err
+	}
+	if err := s.finishRegistration(ctx, api, &r); err != nil {
 		return r, err
 	}
 

@@ -146,13 +146,7 @@ func (s *Session) checkRefresh(ctx context.Context, report *SSOReport, node Node
 		return
 	}
 
-	// Get new tokens from the provider, and let the node inspect them.
-	refreshed, err := auth.provider.Exchange(ctx, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {auth.tokens.Refresh}})
-	var afterRefresh inspection
-	if err == nil {
-		afterRefresh, err = s.inspect(ctx, node, settings, refreshed, "" /* no nonce */)
-	}
-
+	afterRefresh, err := s.refreshAndInspect(ctx, node, settings, auth)
 	switch {
 	case bus.CodeOf(err) == bus.Unavailable:
 		report.addFixAndProblem(diag.Critical, "repeat the test", "the refresh was not tested: %v", err)
@@ -166,6 +160,15 @@ func (s *Session) checkRefresh(ctx context.Context, report *SSOReport, node Node
 	default:
 		report.Refresh = true
 	}
+}
+
+// refreshAndInspect gets new tokens from the provider with auth's refresh token, and lets node inspect them.
+func (s *Session) refreshAndInspect(ctx context.Context, node Node, settings bus.SSOSettings, auth Authorization) (inspection, error) {
+	refreshed, err := auth.provider.Exchange(ctx, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {auth.tokens.Refresh}})
+	if err != nil {
+		return inspection{}, err
+	}
+	return s.inspect(ctx, node, settings, refreshed, "" /* no nonce */)
 }
 
 // probeLoginPage returns an error if the provider rejects the client or its redirect URI. A provider shows that only in

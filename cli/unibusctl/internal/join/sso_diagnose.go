@@ -30,16 +30,23 @@ func (r *SSOReport) diagnose(settings bus.SSOSettings, actual, ifUserinfoOn insp
 		return
 	}
 
-	// Check that the user is in a configured group. If not, find the most likely reason.
+	r.diagnoseGroups(settings, actual, ifUserinfoOn)
+	r.diagnoseUsername(actual, ifUserinfoOn)
+}
+
+// diagnoseGroups adds a finding with the most likely reason if the user is in none of the configured groups. actual is
+// what a node read from the tokens, and ifUserinfoOn what it would read with "userinfo: true".
+func (r *SSOReport) diagnoseGroups(settings bus.SSOSettings, actual, ifUserinfoOn inspection) {
 	claim := cmp.Or(settings.Claim, bus.SSOClaim)
 	isUserInGroup := func(g bus.SSOGroup) bool { return slices.Contains(actual.Groups, g.Group) }
+	providerOmitsGroups := r.Claims["_claim_names"] != nil || r.Claims["hasgroups"] != nil
 	switch {
 	case slices.ContainsFunc(settings.Groups, isUserInGroup): // the groups are fine
 	case actual.HasGroups: // the provider sends groups, but not the configured ones
 		r.addFixAndProblem(diag.Critical, r.fixForUnlistedGroups(settings), "none of your groups is listed under groups, so you could not sign in")
 	case ifUserinfoOn.HasGroups: // it sends them only at the userinfo endpoint
 		r.addFixAndProblem(diag.Critical, "set userinfo: true", "the claim %q is at the userinfo endpoint, and not in the ID token", claim)
-	case actual.GroupsUnreadable && (r.Claims["_claim_names"] != nil || r.Claims["hasgroups"] != nil): // these claims say that the provider left the groups out
+	case actual.GroupsUnreadable && providerOmitsGroups:
 		r.addFixAndProblem(diag.Critical, "let the provider send only the groups that are assigned to the client, or app roles with claim: roles",
 			"you are in too many groups for the provider to list them in a token")
 	case actual.GroupsUnreadable: // the claim is there, but can't be parsed
@@ -57,12 +64,15 @@ func (r *SSOReport) diagnose(settings bus.SSOSettings, actual, ifUserinfoOn insp
 		r.addFixAndProblem(diag.Warning, "put the groups into the ID token, or make sure that all clients of the provider get the same groups",
 			"the ID token has no at_hash, so a user may be able to present the groups of another client's access token")
 	}
+}
 
-	// Check that a username can be derived from the claims.
+// diagnoseUsername adds a finding if no username can be derived from the claims that a node read, actual. ifUserinfoOn is
+// what it would read with "userinfo: true".
+func (r *SSOReport) diagnoseUsername(actual, ifUserinfoOn inspection) {
 	switch {
 	case actual.Handle != "": // it can
 	case ifUserinfoOn.Handle != "":
-		// If the groups are only at the userinfo endpoint too, this fix was suggested above, so don't repeat it.
+		// If the groups are only at the userinfo endpoint too, diagnoseGroups suggests this fix, so don't repeat it.
 		if !ifUserinfoOn.HasGroups || actual.HasGroups {
 			r.addFixAndProblem(diag.Warning, "set userinfo: true", "your name is at the userinfo endpoint, and not in the ID token")
 		}

@@ -43,12 +43,14 @@ func (s *Session) inspect(ctx context.Context, node Node, settings bus.SSOSettin
 	}
 
 	status, header, response, err := node.API.Do(ctx, http.MethodPost, "/v1/sso/test", body)
-	if err == nil {
-		err = client.ErrorOf(status, header, response)
+	if err != nil {
+		return inspection{}, err
 	}
+	if err := client.ErrorOf(status, header, response); err != nil {
+		return inspection{}, err
+	}
+
 	var out struct{ Test inspection }
-	if err == nil {
-		err = json.Unmarshal(response, &out)
-	}
+	err = json.Unmarshal(response, &out)
 	return out.Test, err
 }
