@@ -114,25 +114,43 @@ type subscriptionTable struct {
 
 // track updates the table for a protocol line from the client.
 func (t *subscriptionTable) track(line []byte) {
-	isSub := natswire.HasVerb(line, "SUB")
-	if !isSub && !natswire.HasVerb(line, "UNSUB") {
+	switch {
+	case natswire.HasVerb(line, "SUB"):
+		t.trackSub(splitFields(line)[1:])
+	case natswire.HasVerb(line, "UNSUB"):
+		t.trackUnsub(splitFields(line)[1:])
+	}
+}
+
+// trackSub records a subscription. args are those of "SUB subject [queue] id".
+func (t *subscriptionTable) trackSub(args []string) {
+	// A subscription with a queue group isn't for responses.
+	if len(args) != 2 || len(t.lasting) >= maxTrackedSubscriptions {
 		return
 	}
 
-	// The forms are "SUB subject id" and "UNSUB id [limit]". A subscription with a queue group isn't for responses.
-	fields := splitFields(line)
-	switch {
-	case isSub && len(fields) == 3 && len(t.lasting) < maxTrackedSubscriptions:
-		if t.lasting == nil {
-			t.lasting = map[string]string{}
-		}
-		t.lasting[fields[2]] = fields[1]
-	case !isSub && len(fields) > 1:
-		id := fields[1]
-		if subject, isKnown := t.lasting[id]; isKnown && len(fields) == 3 && fields[2] == "1" {
-			t.oneShots = append(t.oneShots[max(0, len(t.oneShots)-maxOneShots):], subscription{id, subject, true})
-		}
-		delete(t.lasting, id)
+	subject, id := args[0], args[1]
+	if t.lasting == nil {
+		t.lasting = map[string]string{}
+	}
+	t.lasting[id] = subject
+}
+
+// trackUnsub forgets a subscription, or makes it a one-shot if it is to end after one message. args are those of
+// "UNSUB id [limit]".
+func (t *subscriptionTable) trackUnsub(args []string) {
+	if len(args) == 0 {
+		return
+	}
+
+	id := args[0]
+	subject, isKnown := t.lasting[id]
+	delete(t.lasting, id)
+
+	endsAfterOneMessage := len(args) == 2 && args[1] == "1"
+	if isKnown && endsAfterOneMessage {
+		excess := max(0, len(t.oneShots)-maxOneShots)
+		t.oneShots = append(t.oneShots[excess:], subscription{id: id, subject: subject, isOneShot: true})
 	}
 }
 

@@ -53,3 +53,30 @@ func TestLastMsgIDIsRejected(t *testing.T) {
 		node.want()
 	})
 }
+
+func TestSubscriptionTableFindsReplySubscription(t *testing.T) {
+	for _, tc := range []struct {
+		name          string
+		lines         []string
+		first, second bool // whether two lookups in a row find the subscription
+	}{
+		{"lasting", []string{"SUB inbox.* 1"}, true, true},
+		{"queue group", []string{"SUB inbox.* workers 1"}, false, false},
+		{"ended", []string{"SUB inbox.* 1", "UNSUB 1"}, false, false},
+		{"one-shot", []string{"SUB inbox.* 1", "unsub 1 1"}, true, false},
+		{"other limit", []string{"SUB inbox.* 1", "UNSUB 1 2"}, false, false},
+		{"other ID", []string{"SUB inbox.* 1", "UNSUB 2 1"}, true, true},
+		{"no arguments", []string{"SUB inbox.* 1", "SUB", "UNSUB"}, true, true},
+	} {
+		var table subscriptionTable
+		for _, line := range tc.lines {
+			table.track([]byte(line + "\r\n"))
+		}
+
+		_, first := table.takeForReply("inbox.a")
+		_, second := table.takeForReply("inbox.a")
+		if first != tc.first || second != tc.second {
+			t.Errorf("%s: found %v and then %v, want %v and %v", tc.name, first, second, tc.first, tc.second)
+		}
+	}
+}

@@ -38,16 +38,22 @@ func dialNode(ctx context.Context, address string, cred credential) (*nodeConn, 
 	n.tlsConn = tls.Client(socket, &tls.Config{RootCAs: cred.roots, ServerName: host, MinVersion: tls.VersionTLS12})
 	n.in = newSource(n.tlsConn)
 	defer context.AfterFunc(ctx, n.close)()
-	// Read the greeting with a separate buffer, so that any plaintext after it can't be mistaken for data sent over
-	// TLS.
-	if n.greeting, err = readGreeting(bufio.NewReaderSize(socket, maxLineSize)); err == nil {
-		err = n.tlsConn.Handshake()
-	}
-	if err != nil {
+	if err := n.startTLS(); err != nil {
 		n.close()
 		return nil, err
 	}
 	return n, nil
+}
+
+// startTLS reads the node's greeting, and then does the TLS handshake.
+func (n *nodeConn) startTLS() (err error) {
+	// Read the greeting with a separate buffer, so that any plaintext after it can't be mistaken for data sent over
+	// TLS.
+	n.greeting, err = readGreeting(bufio.NewReaderSize(n.socket, maxLineSize))
+	if err != nil {
+		return err
+	}
+	return n.tlsConn.Handshake()
 }
 
 // dialAnyIP connects to one of the IP addresses of host. It tries them in random order, because one name can stand for

@@ -228,12 +228,16 @@ func (r *replicaRaiser) handleResponse(line []byte, apiErr *jsapi.Error) (should
 	if pending == nil {
 		return false, nil
 	}
-	// If this is a new response and not such a copy, ask the request's handler for the next attempt.
+
+	// Only errors are discarded, so a success is no copy. Nor is a response on a subscription that has already had its
+	// copy of the last error.
+	isCopy := apiErr != nil && len(pending.discardedOnSIDs) > 0 && !slices.Contains(pending.discardedOnSIDs, sid)
+
+	// For a new response, ask the request's handler for the next attempt.
 	var nextOp []byte
-	if len(pending.discardedOnSIDs) == 0 || // it is the first response
-		slices.Contains(pending.discardedOnSIDs, sid) || // this subscription already had its copy of the last error
-		apiErr == nil { // only errors are discarded, so a success is no copy
-		if nextOp = pending.next(apiErr); nextOp == nil {
+	if !isCopy {
+		nextOp = pending.next(apiErr)
+		if nextOp == nil {
 			r.forgetLocked(reply) // there is no further attempt, so the client gets this response
 			return false, nil
 		}
