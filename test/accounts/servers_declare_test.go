@@ -152,6 +152,30 @@ func TestRolloutOfAccounts(t *testing.T) {
 	}
 }
 
+// A rolling reload touches no server if its files have a critical finding, or while another node isn't ready.
+func TestRolloutChecksBeforeItReloads(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	w := team.Start(t, cluster.Options{})
+	env, writeInventory := sshNodes(t, w)
+	writeInventory()
+	wantRejected := func(what, setting string, code int, reason string) {
+		t.Helper()
+		noError(t, os.WriteFile(filepath.Join(w.Etc(1), "nats/conf.d/local.conf"), []byte(setting), 0o600))
+		r := w.CLIEnvironment(env, nil, strings.Fields("cluster rollout reload --yes --timeout 10s")...)
+		if strings.Contains(r.Stderr, "n1: reload") {
+			t.Fatalf("n1 was reloaded %s: %+v", what, r)
+		}
+		if !hasOutput(r, code, []string{reason}) {
+			t.Fatalf("a reload %s: %+v, want exit %d and %q", what, r, code, reason)
+		}
+	}
+
+	wantRejected("with a critical finding", "max_connections: 150", 1, "would not work")
+	w.Kill(3, cluster.Membership)
+	wantRejected("while n3 was not ready", "max_connections: 9000", 3, "n3 is not ready")
+}
+
 // config check refuses a configuration without an account that has streams. If it reaches a server all the same, the other nodes
 // keep the account and serve the streams that they lead. The cluster goes on and says what is wrong, and a restart with the
 // account brings everything back, also the streams that this server led.

@@ -120,6 +120,7 @@ var Table = slices.Concat(
 	leftoverControls,
 	separateAccountControls,
 	truthfulCheckControls,
+	rolloutControls,
 	singleReplicaControls,
 	shareControls,
 	connectionLimitControls,
