@@ -123,7 +123,7 @@ func (r *Rollout) runRound(ctx context.Context, steps []Step) error {
 	}
 
 	// Reloads come first. They take only seconds, so the servers' configurations differ only briefly.
-	if err := r.forEach(ctx, steps, func(s Step) bool { return s.Reload || s.installsOwnFiles }, r.reload); err != nil {
+	if err := r.forEach(ctx, steps, func(s Step) bool { return s.Reload || s.installsOwnFiles }, r.reloadIfPlanned); err != nil {
 		return err
 	}
 	if err := r.closeOutdatedLinks(ctx, steps); err != nil {

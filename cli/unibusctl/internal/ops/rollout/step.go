@@ -14,12 +14,16 @@ import (
 // This file carries out one node's step: it waits until the cluster can spare the node, reloads or restarts it, and
 // verifies the outcome.
 
-// reload makes a node's server load its new files, and waits until the node is ready again.
-func (r *Rollout) reload(ctx context.Context, s Step) error {
-	if !s.Reload { // the node's new files are only for services that poll them
+// reloadIfPlanned reloads the step's server, unless its new files are only for services that poll them.
+func (r *Rollout) reloadIfPlanned(ctx context.Context, s Step) error {
+	if !s.Reload {
 		return nil
 	}
+	return r.reload(ctx, s)
+}
 
+// reload makes a node's server load its new files, and waits until the node is ready again.
+func (r *Rollout) reload(ctx context.Context, s Step) error {
 	load := r.newLoad(s, nil /* restart */)
 	load.skipsReadiness = s.isDown // don't wait for a node that was already down
 	if p := r.facts.preset; p != nil && p.gate == noGate {
