@@ -17,6 +17,6 @@ var rolloutControls = []Control{
 	{
 		"rollout-rollback", "a server stays stopped after a bad nats.conf",
 		[]Edit{{rolloutDir + "/nats_conf.go", "if err := r.restoreAndLoad(ctx, load); err != nil {", "if err := ctx.Err(); err != nil {"}},
-		[]Test{{Dir: "test/rollouts", Name: "TestLocalRolloutPaths/local_up/bad_nats.conf", WantMessage: "without a server"}},
+		[]Test{{Dir: "test/rollouts", Name: "TestLocalRolloutPaths", WantMessage: "without a server"}},
 	},
 }
