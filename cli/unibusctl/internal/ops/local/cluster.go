@@ -86,3 +86,16 @@ func Poll(ctx context.Context, condition func() error) error {
 		}
 	}
 }
+
+// pollUnlessFailed is like Poll, but gives up as soon as checkFailed returns an error, which it returns as failure.
+// timeoutErr is set if ctx is canceled before condition has returned nil.
+func pollUnlessFailed(ctx context.Context, checkFailed, condition func() error) (failure, timeoutErr error) {
+	timeoutErr = Poll(ctx, func() error {
+		failure = checkFailed()
+		if failure != nil {
+			return nil // stop polling
+		}
+		return condition()
+	})
+	return failure, timeoutErr
+}

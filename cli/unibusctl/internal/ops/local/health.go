@@ -310,17 +310,15 @@ func (c *Cluster) CheckPublicName(ctx context.Context) error {
 // WaitForServers waits until every nats-server is healthy. It fails immediately if one isn't running.
 func (c *Cluster) WaitForServers(ctx context.Context) error {
 	for _, n := range c.LocalNodes() {
-		err := Poll(ctx, func() error {
+		checkRunning := func() error {
 			if !c.IsRunning(n.Name, NATSServer) {
-				return nil // stop polling
+				return errors.New("the server of " + n.Name + " is not running")
 			}
-			return probeServer(ctx, n)
-		})
-		if err != nil {
-			return err
+			return nil
 		}
-		if !c.IsRunning(n.Name, NATSServer) {
-			return errors.New("the server of " + n.Name + " is not running")
+		exitErr, timeoutErr := pollUnlessFailed(ctx, checkRunning, func() error { return probeServer(ctx, n) })
+		if err := cmp.Or(exitErr, timeoutErr); err != nil {
+			return err
 		}
 	}
 	return nil

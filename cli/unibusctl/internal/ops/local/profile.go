@@ -41,23 +41,11 @@ func (d *Directory) SaveProfile() error {
 func (d *Directory) LinkProfile() (name string, err error) {
 	for n := 1; ; n++ {
 		name = NumberedName(profileName, n)
-		link, err := client.ProfileDir(d.Getenv, name)
-		if err == nil {
-			err = os.MkdirAll(filepath.Dir(link), 0o700)
-		}
+		isOurs, err := d.claimProfileName(name)
 		if err != nil {
 			return "", err
 		}
-
-		if _, err := os.Stat(link); errors.Is(err, fs.ErrNotExist) { // the name is free, or its cluster was removed
-			_ = os.Remove(link) // remove a dangling link
-			if err := os.Symlink(d.Dir, link); err != nil && !errors.Is(err, fs.ErrExist) {
-				return "", err
-			}
-		} else if err != nil {
-			return "", err
-		}
-		if localfile.IsSameFile(link, d.Dir) {
+		if isOurs {
 			break
 		}
 	}
@@ -66,6 +54,29 @@ func (d *Directory) LinkProfile() (name string, err error) {
 		return name, client.SelectProfile(d.Getenv, name)
 	}
 	return name, nil
+}
+
+// claimProfileName links the named profile to the cluster's directory, unless another profile has that name. It reports
+// whether the name now refers to this cluster.
+func (d *Directory) claimProfileName(name string) (isOurs bool, err error) {
+	link, err := client.ProfileDir(d.Getenv, name)
+	if err != nil {
+		return false, err
+	}
+	if err := os.MkdirAll(filepath.Dir(link), 0o700); err != nil {
+		return false, err
+	}
+
+	switch _, err := os.Stat(link); {
+	case errors.Is(err, fs.ErrNotExist): // the name is free, or its cluster was removed
+		_ = os.Remove(link) // remove a dangling link
+		if err := os.Symlink(d.Dir, link); err != nil && !errors.Is(err, fs.ErrExist) {
+			return false, err
+		}
+	case err != nil:
+		return false, err
+	}
+	return localfile.IsSameFile(link, d.Dir), nil
 }
 
 // NumberedName returns the nth name for a profile: base, base-2, base-3 and so on.

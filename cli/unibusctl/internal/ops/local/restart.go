@@ -61,11 +61,8 @@ func (c *Cluster) waitForServerStart(ctx context.Context, node string) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("nats-server of %s has not started within %s", node, timeout))
 	defer cancel()
 
-	var startErr error
-	err = Poll(ctx, func() error {
-		if startErr = c.checkStartNotFailed(node); startErr != nil {
-			return nil // stop polling; startErr is returned below
-		}
+	checkFailed := func() error { return c.checkStartNotFailed(node) }
+	startErr, err := pollUnlessFailed(ctx, checkFailed, func() error {
 		probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
 		defer cancel()
 		return monitor.Read(probeCtx, "/healthz?js-enabled-only=true", new(struct{})) // needs no quorum

@@ -1,7 +1,6 @@
 package local
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -18,46 +17,48 @@ import (
 // Retire stops a local node permanently, and makes the remaining nodes connect to its replacement on another host. row
 // is the replacement's line for the inventory. The node's store stays on disk.
 func (c *Cluster) Retire(ctx context.Context, node, row string) error {
-	return c.WithLock(ctx, func() error {
-		if c.Inventory == nil {
-			return c.NoClusterError()
-		}
+	return c.WithLock(ctx, func() error { return c.retire(ctx, node, row) })
+}
 
-		i := slices.IndexFunc(c.Inventory.Nodes, func(n inventory.Node) bool { return n.Name == node })
-		if i < 0 || !strings.HasPrefix(row, node+" ssh=") {
-			return clierr.Usagef("%s is not a valid inventory row for the node that replaces %s", wording.Quote(row), wording.Quote(node))
-		}
+func (c *Cluster) retire(ctx context.Context, node, row string) error {
+	if c.Inventory == nil {
+		return c.NoClusterError()
+	}
 
-		// The remaining servers reload together below, so one bad setting could stop them all.
-		if err := c.CheckNoConfEdit(); err != nil {
-			return err
-		}
+	i := slices.IndexFunc(c.Inventory.Nodes, func(n inventory.Node) bool { return n.Name == node })
+	if i < 0 || !strings.HasPrefix(row, node+" ssh=") {
+		return clierr.Usagef("%s is not a valid inventory row for the node that replaces %s", wording.Quote(row), wording.Quote(node))
+	}
 
-		// Update the inventory first, so that nothing starts the node again.
-		old := c.Inventory.Nodes[i]
-		oldRows := formatRows(c.Inventory.Nodes)
-		rows := slices.Clone(oldRows)
-		rows[i] = row
-		if err := c.writeNodeRows(rows); err != nil {
-			return err
-		}
+	// The remaining servers reload together below, so one bad setting could stop them all.
+	if err := c.CheckNoConfEdit(); err != nil {
+		return err
+	}
 
-		if err := c.stop(ctx, nodeProcessKeys(node)); err != nil {
-			return err
-		}
+	// Update the inventory first, so that nothing starts the node again.
+	old := c.Inventory.Nodes[i]
+	oldRows := formatRows(c.Inventory.Nodes)
+	rows := slices.Clone(oldRows)
+	rows[i] = row
+	if err := c.writeNodeRows(rows); err != nil {
+		return err
+	}
 
-		// If something still answers on the node's monitoring port, the node may still be running, so undo the
-		// inventory change.
-		if IsLocal(old) && TryConnect(ctx, net.JoinHostPort(Loopback, strconv.Itoa(old.Ports.Monitor))) == nil {
-			return errors.Join(bus.E(bus.Conflict, "port %d of node %s is still in use by an unknown process (one not recorded in %s)",
-				old.Ports.Monitor, node, c.Path(stateFile)), c.writeNodeRows(oldRows))
-		}
+	if err := c.stop(ctx, nodeProcessKeys(node)); err != nil {
+		return err
+	}
 
-		if err := c.reloadRoutes(ctx); err != nil {
-			return err
-		}
-		return cmp.Or(c.SaveProfile(), c.writeDescription())
-	})
+	// If something still answers on the node's monitoring port, the node may still be running, so undo the
+	// inventory change.
+	if IsLocal(old) && TryConnect(ctx, net.JoinHostPort(Loopback, strconv.Itoa(old.Ports.Monitor))) == nil {
+		return errors.Join(bus.E(bus.Conflict, "port %d of node %s is still in use by an unknown process (one not recorded in %s)",
+			old.Ports.Monitor, node, c.Path(stateFile)), c.writeNodeRows(oldRows))
+	}
+
+	if err := c.reloadRoutes(ctx); err != nil {
+		return err
+	}
+	return errors.Join(c.SaveProfile(), c.writeDescription())
 }
 
 // reloadRoutes regenerates the configuration after a node has moved, and makes the local servers reload it. Services

@@ -57,7 +57,7 @@ func (c *Cluster) localConfFile(node string) string { return c.Path(node, "etc",
 // serversWithEditedLocalConf returns the nodes whose running server hasn't loaded their current local.conf.
 func (c *Cluster) serversWithEditedLocalConf() (names []string) {
 	for _, n := range c.RunningServers() {
-		current, _ := os.ReadFile(c.localConfFile(n.Name)) // configure recreates a missing file without settings
+		current, _ := os.ReadFile(c.localConfFile(n.Name)) // Install recreates a missing file without settings
 		loaded, err := os.ReadFile(c.Path(n.Name, "loaded", nodeconf.LocalConf))
 		if err == nil && !applied.AreSameSettings(string(current), string(loaded)) {
 			names = append(names, n.Name)
@@ -95,7 +95,7 @@ func (c *Cluster) CheckNoLocalConfEdit() error {
 // LastGoodNATSConfsIfEdited returns, by node name, the last nats.conf with which a node was healthy, for each node where
 // that differs from the operator's current nats.conf.
 func (c *Cluster) LastGoodNATSConfsIfEdited() map[string]*string {
-	wanted, _ := userfile.ReadText(c.Path(nodeconf.CommonFile)) // the file is optional, and configure reports other errors
+	wanted, _ := userfile.ReadText(c.Path(nodeconf.CommonFile)) // the file is optional, and Generate reports other errors
 	outdated := map[string]*string{}
 	for _, n := range c.LocalNodes() {
 		if working, err := os.ReadFile(c.Path(n.Name, workingConfFile)); err == nil && !applied.AreSameSettings(string(working), string(wanted)) {

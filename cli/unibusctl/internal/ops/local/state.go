@@ -17,6 +17,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
+	"unibus.internal/internal/natsd/stream"
 )
 
 const (
@@ -121,31 +122,26 @@ func (c *Cluster) withLockSkippingInventory(ctx context.Context, work func() err
 // lock takes the cluster's lock file, so that only one command works on the cluster at a time. If another command has
 // it, lock waits up to lockTimeout. The caller must call unlock even if lock fails.
 func (c *Cluster) lock(ctx context.Context) error {
-	f, lockErr := os.OpenFile(c.Path("lock"), os.O_CREATE|os.O_RDWR, 0o600)
-	if lockErr != nil {
-		return lockErr
+	f, err := os.OpenFile(c.Path("lock"), os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return err
 	}
 	c.lockFile = f
 
-	waitCtx, cancel := context.WithTimeout(ctx, lockTimeout)
+	ctx, cancel := context.WithTimeout(ctx, lockTimeout)
 	defer cancel()
-
-	// poll repeats the function until it returns nil, or time runs out. So the function's result only says whether to
-	// try again. The outcome of the last attempt is kept in lockErr.
-	timeoutErr := Poll(waitCtx, func() error {
-		var locked bool
-		if locked, lockErr = proc.TryLock(f); !locked && lockErr == nil {
-			return errors.New("locked") // another command has the lock, so try again
+	for {
+		isLocked, err := proc.TryLock(f)
+		if err != nil {
+			return fmt.Errorf("cannot lock %s: %w", f.Name(), err)
 		}
-		return nil // we have the lock, or have failed for a reason that waiting won't fix
-	})
-	if timeoutErr != nil {
-		return bus.E(bus.Unavailable, "another command is working on the cluster in %s: wait until it is done", c.Dir)
+		if isLocked {
+			return nil
+		}
+		if stream.Pause(ctx, pollInterval) != nil {
+			return bus.E(bus.Unavailable, "another command is working on the cluster in %s: wait until it is done", c.Dir)
+		}
 	}
-	if lockErr != nil {
-		return fmt.Errorf("cannot lock %s: %w", f.Name(), lockErr)
-	}
-	return nil
 }
 
 func (c *Cluster) unlock() {

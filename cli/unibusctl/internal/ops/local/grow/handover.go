@@ -172,21 +172,8 @@ func (g *growth) saveOperatorProfile() (name string, err error) {
 		Identity: adminProfile.Identity, Trust: adminProfile.Trust,
 	}
 
-	// Try the names "admin", "admin-2" and so on, until one has this profile already, or is free to save it under.
-	for n := 1; ; n++ {
-		p.Name = local.NumberedName("admin", n)
-		if p.Dir, err = client.ProfileDir(g.Getenv, p.Name); err != nil {
-			return "", err
-		}
-		if existing, err := client.OpenProfile(g.Getenv, p.Dir); err == nil && existing.Identity == p.Identity && existing.CA == p.CA { // an earlier run saved it
-			break
-		}
-		if _, err := os.Lstat(p.Dir); err != nil { // the name is free
-			if err := p.Save(); err != nil {
-				return "", err
-			}
-			break
-		}
+	if err := g.saveUnderFreeName(&p); err != nil {
+		return "", err
 	}
 
 	// The old local cluster's profile is a symbolic link to its directory, g.Dir. So IsSameFile tells whether that
@@ -196,4 +183,23 @@ func (g *growth) saveOperatorProfile() (name string, err error) {
 		return p.Name, client.SelectProfile(g.Getenv, p.Name)
 	}
 	return p.Name, nil
+}
+
+// saveUnderFreeName saves p as "admin", or if that name is taken, as "admin-2" and so on, and sets its Name and Dir. It
+// saves nothing if an earlier run has done so.
+func (g *growth) saveUnderFreeName(p *client.Profile) (err error) {
+	for n := 1; ; n++ {
+		p.Name = local.NumberedName("admin", n)
+		if p.Dir, err = client.ProfileDir(g.Getenv, p.Name); err != nil {
+			return err
+		}
+
+		existing, err := client.OpenProfile(g.Getenv, p.Dir)
+		if err == nil && existing.Identity == p.Identity && existing.CA == p.CA {
+			return nil
+		}
+		if _, err := os.Lstat(p.Dir); err != nil { // the name is free
+			return p.Save()
+		}
+	}
 }

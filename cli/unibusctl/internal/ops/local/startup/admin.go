@@ -11,11 +11,13 @@ import (
 	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/localfile"
-	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/internal/natsd/stream"
 )
 
-const bootstrapTimeout = time.Minute
+const (
+	bootstrapTimeout       = time.Minute
+	bootstrapRetryInterval = 100 * time.Millisecond
+)
 
 // bootstrap registers the first admin if the cluster has never had a user, unless NoAdmin is set. It returns whether
 // the cluster had no users, and its storage format level.
@@ -23,43 +25,41 @@ func (s *starter) bootstrap(ctx context.Context) (wasEmpty bool, level stream.Le
 	ctx, cancel := context.WithTimeout(ctx, bootstrapTimeout)
 	defer cancel()
 
-	attempt := func() error {
-		live, err := s.Live(ctx, s.OperatorEndpoints())
-		if err != nil {
-			return err
+	// Retry while the cluster is unavailable, because a busy host may miss the short timeout of one attempt.
+	for {
+		var isEmpty bool
+		isEmpty, level, err = s.tryBootstrap(ctx)
+		wasEmpty = wasEmpty || isEmpty // an attempt that timed out may have registered the admin
+		if err == nil {
+			return wasEmpty, level, nil
 		}
-		defer live.Close()
-
-		level = live.View.Level()
-		if live.View.State().LastUserSequence() != 0 {
-			return nil // the cluster has had users before
+		if clierr.ExitCode(err) != clierr.ExitUnavailable || stream.Pause(ctx, bootstrapRetryInterval) != nil {
+			return false, 0, fmt.Errorf("cannot register the first admin: %w", err)
 		}
-		wasEmpty = true
-		if s.NoAdmin {
-			return nil
-		}
-
-		key, err := s.loadOrCreateAdminKey()
-		if err != nil {
-			return err
-		}
-		live.View.SetFirstStream(s.firstStream)
-		_, err = live.Bootstrap(ctx, key, "admin")
-		return err
 	}
+}
 
-	// Retry while the cluster is unavailable, because a busy host may miss the short timeout of one attempt. The
-	// outcome is in err.
-	_ = local.Poll(ctx, func() error {
-		if err = attempt(); clierr.ExitCode(err) == clierr.ExitUnavailable {
-			return err
-		}
-		return nil
-	})
+// tryBootstrap makes one attempt of bootstrap. wasEmpty is valid even if the registration fails.
+func (s *starter) tryBootstrap(ctx context.Context) (wasEmpty bool, level stream.Level, err error) {
+	live, err := s.Live(ctx, s.OperatorEndpoints())
 	if err != nil {
-		return false, 0, fmt.Errorf("cannot register the first admin: %w", err)
+		return false, 0, err
 	}
-	return wasEmpty, level, nil
+	defer live.Close()
+
+	level = live.View.Level()
+	wasEmpty = live.View.State().LastUserSequence() == 0
+	if !wasEmpty || s.NoAdmin {
+		return wasEmpty, level, nil
+	}
+
+	key, err := s.loadOrCreateAdminKey()
+	if err != nil {
+		return true, level, err
+	}
+	live.View.SetFirstStream(s.firstStream)
+	_, err = live.Bootstrap(ctx, key, "admin")
+	return true, level, err
 }
 
 // loadOrCreateAdminKey returns the admin's public key, first generating and saving a seed if there is none. The seed is
