@@ -83,6 +83,10 @@ type Facts struct {
 	InstallsPrograms bool // a unit whose binary has changed is to be restarted
 	ReachesStopped   bool // a node that is down still gets its files, and loads them when it starts
 
+	// TracksCertificates means that a unit with outdated certificates has a StaleReason. The servers' ports then needn't
+	// be probed, which leaves an error in their logs.
+	TracksCertificates bool
+
 	KeptAccess        []bus.AppAccount // added accounts to which stored access may apply
 	InstalledAccounts []bus.AppAccount // the accounts on the nodes' disks; needed only if no quorum runs
 

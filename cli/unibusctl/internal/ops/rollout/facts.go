@@ -50,7 +50,11 @@ func (r *Rollout) gatherFacts(ctx context.Context) (facts clusterFacts, err erro
 		return facts, nil
 	}
 
-	if facts.Nodes, err = nodes.MapConcurrently(facts.Nodes, func(n NodeFacts) (NodeFacts, error) { return r.examineServer(ctx, n), nil }); err != nil {
+	examine := r.examineServer
+	if facts.TracksCertificates {
+		examine = r.examineReadiness
+	}
+	if facts.Nodes, err = nodes.MapConcurrently(facts.Nodes, func(n NodeFacts) (NodeFacts, error) { return examine(ctx, n), nil }); err != nil {
 		return facts, err
 	}
 
@@ -77,6 +81,18 @@ func (r *Rollout) gatherFacts(ctx context.Context) (facts clusterFacts, err erro
 
 // examineServer adds to n whether the node is ready, and whether its server uses outdated certificates.
 func (r *Rollout) examineServer(ctx context.Context, n NodeFacts) NodeFacts {
+	n = r.examineReadiness(ctx, n)
+	if !n.isAnswering() {
+		return n
+	}
+
+	staleCerts, _ := describeStaleCerts(ctx, r.Cluster, n.Host) // the readiness check reports a port that doesn't respond
+	n.hasStaleCerts = staleCerts != ""
+	return n
+}
+
+// examineReadiness adds to n whether the node is ready.
+func (r *Rollout) examineReadiness(ctx context.Context, n NodeFacts) NodeFacts {
 	if !n.isAnswering() {
 		n.DownReason = cmp.Or(n.DownReason, "its server does not answer")
 		return n
@@ -86,9 +102,6 @@ func (r *Rollout) examineServer(ctx context.Context, n NodeFacts) NodeFacts {
 	if n.DownReason != "" { // ask again, because one slow response doesn't mean that the node is down
 		n.DownReason = r.WhyNotReady(ctx, n.Host)
 	}
-
-	staleCerts, _ := describeStaleCerts(ctx, r.Cluster, n.Host) // the readiness check reports a port that doesn't respond
-	n.hasStaleCerts = staleCerts != ""
 	return n
 }
 

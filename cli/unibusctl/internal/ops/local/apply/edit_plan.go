@@ -33,6 +33,11 @@ func prepareEdit(ctx context.Context, c *local.Cluster) (*edit, error) {
 	d := &driver{Cluster: c, changes: changes, keptNATSConfs: c.LastGoodNATSConfsIfEdited(), isInventoryOnly: true}
 	if len(d.keptNATSConfs) > 0 {
 		d.changes = slices.DeleteFunc(changes, IsNATSConfChange)
+
+		// The next start loads the edited nats.conf, so the inventory has to work with that too.
+		if err := (&driver{Cluster: c}).review(ctx); err != nil {
+			return nil, err
+		}
 	}
 	if len(c.RunningServers()) == 0 {
 		return &edit{driver: d}, d.checkWhileStopped(ctx)

@@ -22,7 +22,7 @@ import (
 const whyNATSConfRestarts = "nats.conf was edited"
 
 func (d *driver) Facts(ctx context.Context) (facts rollout.Facts, err error) {
-	facts = rollout.Facts{Changes: d.changes, ReachesStopped: true, KeptAccess: d.LeftoversCheck().Kept}
+	facts = rollout.Facts{Changes: d.changes, ReachesStopped: true, TracksCertificates: true, KeptAccess: d.LeftoversCheck().Kept}
 	if err := d.FindPrograms(); err != nil {
 		return facts, err
 	}
