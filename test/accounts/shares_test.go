@@ -391,7 +391,9 @@ func TestSharesOnOneMachine(t *testing.T) {
 		withSpace := strings.NewReplacer("DISK_GB=2", "DISK_GB=3", "MEMORY_MB=256", "MEMORY_MB=288").Replace(text)
 		return withSpace + "ACCOUNT_9=late SHARE_9='from=late to=stats subjects=late.>'\n"
 	})
-	ctl(1, "account add shop", "not every server has the account late", "local up")
+	ctl(2, "account add shop", "add account late", "needs --yes")
+	ctl(0, "account add shop --yes") // which loads the account first, and then its share
+	ctl(0, "account show stats", "late.>")
 
 	stats.Close()
 	shop.Conn().Close()
