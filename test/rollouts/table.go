@@ -47,7 +47,7 @@ func LocalPaths() []Path {
 		row("account add", Skipped, Rejected, Skipped),
 		row("account set --leaves", Skipped, Rejected, Rejected),
 		row("local restart", Skipped, StopsAtOne, Rejected),
-		row("pki renew", Skipped, StopsAtOne, Rejected),
+		row("pki renew", Skipped, Rejected, Rejected),
 		row("cluster reload", Skipped, StopsAtOne, Rejected),
 	}
 }

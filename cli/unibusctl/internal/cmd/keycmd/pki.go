@@ -454,6 +454,11 @@ func (o certificateOptions) runWithTimeout(
 	if err != nil {
 		return err
 	}
+	if cluster.Local != nil { // a reload for new certificates would load an edited local.conf unchecked
+		if err := cluster.Local.CheckNoLocalConfEdit(); err != nil {
+			return err
+		}
+	}
 	if o.Endpoints, err = cmdutil.EndpointsWithSysSeed(a, o.sysSeed); err != nil {
 		return err
 	}
