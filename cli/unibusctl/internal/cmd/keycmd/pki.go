@@ -455,7 +455,7 @@ func (o certificateOptions) runWithTimeout(
 		return err
 	}
 	if cluster.Local != nil { // a reload for new certificates would load an edited local.conf unchecked
-		if err := cluster.Local.CheckNoLocalConfEdit(); err != nil {
+		if err := cluster.Local.ServerConfs().CheckNoLocalConfEdit(); err != nil {
 			return err
 		}
 	}

@@ -72,7 +72,7 @@ func (c *Cluster) Generate(ctx context.Context, inv *inventory.Inventory, natsCo
 		return nil, err
 	}
 
-	level := c.ReadLevel(ctx)
+	level := c.Conversion().ReadLevel(ctx)
 	withSpace := nodeconf.KeepSpace(inv, c.installedJetStreamConf()) // a reload can't lower the JetStream limits
 	files := map[string][]remote.File{}
 	for _, n := range c.LocalNodes() {

@@ -21,14 +21,20 @@ import (
 // This file handles data that this release can't serve until `cluster convert` has run. A running cluster is left alone.
 // A stopped one is started, because the conversion needs its servers, and its services then wait.
 
+// Conversion finds out whether the cluster's data must be converted, and says how.
+type Conversion struct{ cluster *Cluster }
+
+// Conversion returns the cluster's Conversion.
+func (c *Cluster) Conversion() Conversion { return Conversion{c} }
+
 // needsConversion reports whether the local nodes have data at a storage format level that must be converted.
-func (c *Cluster) needsConversion(ctx context.Context) bool {
+func (c Conversion) needsConversion(ctx context.Context) bool {
 	return deploy.NeedsConversion(c.ReadLevel(ctx))
 }
 
 // ReadLevel returns the storage format level of the local nodes' data, or 0 if it is unknown.
-func (c *Cluster) ReadLevel(ctx context.Context) (highest stream.Level) {
-	for _, n := range c.LocalNodes() {
+func (c Conversion) ReadLevel(ctx context.Context) (highest stream.Level) {
+	for _, n := range c.cluster.LocalNodes() {
 		users := c.readUsersStream(ctx, n)
 		if users.Name == "" {
 			continue
@@ -43,10 +49,10 @@ func (c *Cluster) ReadLevel(ctx context.Context) (highest stream.Level) {
 }
 
 // readUsersStream returns the configuration of a node's users stream, or the zero value if it is unknown.
-func (c *Cluster) readUsersStream(ctx context.Context, n inventory.Node) (users jsapi.StreamConfig) {
+func (c Conversion) readUsersStream(ctx context.Context, n inventory.Node) (users jsapi.StreamConfig) {
 	name := stream.Name(stream.Users)
 	data, err := os.ReadFile(c.usersStreamFile(n.Name))
-	if err != nil || json.Unmarshal(data, &users) == nil || !c.IsRunning(n.Name, NATSServer) {
+	if err != nil || json.Unmarshal(data, &users) == nil || !c.cluster.IsRunning(n.Name, NATSServer) {
 		return users
 	}
 
@@ -66,17 +72,17 @@ func (c *Cluster) readUsersStream(ctx context.Context, n inventory.Node) (users 
 	return users
 }
 
-func (c *Cluster) usersStreamFile(node string) string {
-	return filepath.Join(c.StoreDir(node), "jetstream", "CTRL", "streams", stream.Name(stream.Users), "meta.inf")
+func (c Conversion) usersStreamFile(node string) string {
+	return filepath.Join(c.cluster.StoreDir(node), "jetstream", "CTRL", "streams", stream.Name(stream.Users), "meta.inf")
 }
 
-func (c *Cluster) hasEncryptedStore(n inventory.Node) bool {
+func (c Conversion) hasEncryptedStore(n inventory.Node) bool {
 	data, err := os.ReadFile(c.usersStreamFile(n.Name))
 	return err == nil && !json.Valid(data)
 }
 
 // CheckConverted returns an error, after printing the steps that help, if the cluster's data must be converted.
-func (c *Cluster) CheckConverted(ctx context.Context) error {
+func (c Conversion) CheckConverted(ctx context.Context) error {
 	if !c.needsConversion(ctx) {
 		return nil
 	}
@@ -84,11 +90,11 @@ func (c *Cluster) CheckConverted(ctx context.Context) error {
 }
 
 // waitForMetadata waits until every running server knows the cluster's streams.
-func (c *Cluster) waitForMetadata(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.Invoked().Timeout, healthyTimeout))
+func (c Conversion) waitForMetadata(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.cluster.Invoked().Timeout, healthyTimeout))
 	defer cancel()
 	return Poll(ctx, func() error {
-		for _, n := range c.RunningServers() {
+		for _, n := range c.cluster.RunningServers() {
 			health, err := sys.ReadMetaHealth(ctx, loopbackURL("http", n.Ports.Monitor))
 			if err != nil {
 				return bus.E(bus.Unavailable, "%s: %w", ProcessKey(n.Name, NATSServer), err)
@@ -102,41 +108,41 @@ func (c *Cluster) waitForMetadata(ctx context.Context) error {
 }
 
 // refuseOldData returns the error for a command that would have restarted processes on unconverted data.
-func (c *Cluster) refuseOldData() error {
-	return deploy.ConversionError(c.Console, "No process was stopped", c.conversionSteps()...)
+func (c Conversion) refuseOldData() error {
+	return deploy.ConversionError(c.cluster.Console, "No process was stopped", c.conversionSteps()...)
 }
 
 // WaitingError returns the error for a cluster that has been started, and now waits for its conversion.
-func (c *Cluster) WaitingError() error {
-	c.Infof("The nodes are waiting. If you have already copied the data, continue with step 4 below.")
-	return deploy.ConversionError(c.Console,
+func (c Conversion) WaitingError() error {
+	c.cluster.Infof("The nodes are waiting. If you have already copied the data, continue with step 4 below.")
+	return deploy.ConversionError(c.cluster.Console,
 		"The nodes are running, but accept no clients until then. The earlier release can still run the data", c.conversionSteps()...)
 }
 
-func (c *Cluster) conversionSteps() []string {
-	stop := string(c.WithDir("unibusctl local down"))
-	start := "Start this release, which exits with code 1 while its nodes wait: " + string(c.WithDir("unibusctl local up"))
-	if c.CheckNotSupervised() != nil {
+func (c Conversion) conversionSteps() []string {
+	stop := string(c.cluster.WithDir("unibusctl local down"))
+	start := "Start this release, which exits with code 1 while its nodes wait: " + string(c.cluster.WithDir("unibusctl local up"))
+	if c.cluster.CheckNotSupervised() != nil {
 		stop = "systemctl stop unibus-local, or stop the container or foreground command"
 		start = "Start it in the same way with this release, whose nodes then wait"
 	}
 
 	return []string{
 		"Copy the data, which is your only way back. First stop the cluster: " + stop,
-		"Then copy its directory: " + bus.Command("cp -a %s %s", c.Dir, c.Dir+".old"),
+		"Then copy its directory: " + bus.Command("cp -a %s %s", c.cluster.Dir, c.cluster.Dir+".old"),
 		start,
-		"Convert the data: " + bus.Command("unibusctl --profile %s --direct cluster convert", c.Dir),
-		"Check the result: " + bus.Command("unibusctl --profile %s cluster wait", c.Dir),
+		"Convert the data: " + bus.Command("unibusctl --profile %s --direct cluster convert", c.cluster.Dir),
+		"Check the result: " + bus.Command("unibusctl --profile %s cluster wait", c.cluster.Dir),
 	}
 }
 
 // CheckLevelBeforeStart reports whether the data must be converted. It returns an error if so and the cluster is
 // running, because restarting it with this release would end its service.
-func (c *Cluster) CheckLevelBeforeStart(ctx context.Context) (needsConversion bool, err error) {
+func (c Conversion) CheckLevelBeforeStart(ctx context.Context) (needsConversion bool, err error) {
 	if !c.needsConversion(ctx) {
 		return false, nil
 	}
-	if slices.ContainsFunc(slices.Collect(maps.Values(c.state.Processes)), proc.Process.IsAlive) || c.CheckNotSupervised() != nil {
+	if slices.ContainsFunc(slices.Collect(maps.Values(c.cluster.state.Processes)), proc.Process.IsAlive) || c.cluster.CheckNotSupervised() != nil {
 		return true, c.refuseOldData()
 	}
 	return true, nil
@@ -144,8 +150,8 @@ func (c *Cluster) CheckLevelBeforeStart(ctx context.Context) (needsConversion bo
 
 // CheckLevelAfterStart reports whether the data must be converted, also for an encrypted store, whose level is unknown
 // until its server runs. If so, it returns once the servers and the admin's profile are ready for that.
-func (c *Cluster) CheckLevelAfterStart(ctx context.Context) (needsConversion bool, err error) {
-	if !c.needsConversion(ctx) && !slices.ContainsFunc(c.LocalNodes(), c.hasEncryptedStore) {
+func (c Conversion) CheckLevelAfterStart(ctx context.Context) (needsConversion bool, err error) {
+	if !c.needsConversion(ctx) && !slices.ContainsFunc(c.cluster.LocalNodes(), c.hasEncryptedStore) {
 		return false, nil
 	}
 	if err := c.waitForMetadata(ctx); err != nil {
@@ -154,5 +160,5 @@ func (c *Cluster) CheckLevelAfterStart(ctx context.Context) (needsConversion boo
 	if !c.needsConversion(ctx) {
 		return false, nil
 	}
-	return true, c.SaveProfile()
+	return true, c.cluster.SaveProfile()
 }

@@ -121,8 +121,8 @@ func TestRenewalLoadsNoEditedLocalConf(t *testing.T) {
 	running, _, err := proc.Inspect(server.Process.Pid)
 	must(t, err)
 	c.state.Processes = map[string]proc.Process{ProcessKey("n2", NATSServer): running}
-	c.saveLoadedConf("n2")
-	must(t, os.WriteFile(c.localConfFile("n2"), []byte("allow_non_tls: true\n"), 0o600))
+	c.ServerConfs().saveLoadedConf("n2")
+	must(t, os.WriteFile(c.ServerConfs().localConfFile("n2"), []byte("allow_non_tls: true\n"), 0o600))
 	must(t, (&Supervisor{Cluster: c}).renewCertificates()) // nothing is due yet
 
 	c.Console.(*term.Console).Clock = func() time.Time { return time.Now().AddDate(0, 0, 380) }
@@ -131,7 +131,7 @@ func TestRenewalLoadsNoEditedLocalConf(t *testing.T) {
 			t.Errorf("got %v, want a refusal for n2", err)
 		}
 	}
-	if edited := c.serversWithEditedLocalConf(); len(edited) != 1 {
+	if edited := c.ServerConfs().serversWithEditedLocalConf(); len(edited) != 1 {
 		t.Errorf("the servers with an unloaded edit are %v, want n2", edited)
 	}
 }

@@ -102,7 +102,7 @@ func (c *Cluster) serviceCommand(node string, s Service) (proc.Command, error) {
 	if err != nil || s == NATSServer {
 		return cmd, err
 	}
-	settings, err := c.readSettings(s)
+	settings, err := c.Settings().readSettings(s)
 	applyAssignments(cmd.Env, settings)
 	return cmd, err
 }

@@ -29,16 +29,16 @@ func (c *Cluster) Restart(ctx context.Context, node string) error {
 
 // checkMayRestart returns an error if a node must not be stopped, because it might not start again.
 func (c *Cluster) checkMayRestart(ctx context.Context, node string) error {
-	if err := c.CheckConverted(ctx); err != nil {
+	if err := c.Conversion().CheckConverted(ctx); err != nil {
 		return err
 	}
-	if err := c.checkServerConf(ctx, node); err != nil {
+	if err := c.ServerConfs().checkServerConf(ctx, node); err != nil {
 		return err
 	}
 
 	// Some settings pass every check and still stop a server, so don't try an edit on one of the last two.
-	if c.HasEditedLocalConf(node) && len(c.RunningServers()) < len(c.LocalNodes()) {
-		return bus.E(bus.Conflict, "nothing was stopped, because %s would load your edit of %s while another server is down", node, c.localConfFile(node)).
+	if c.ServerConfs().HasEditedLocalConf(node) && len(c.RunningServers()) < len(c.LocalNodes()) {
+		return bus.E(bus.Conflict, "nothing was stopped, because %s would load your edit of %s while another server is down", node, c.ServerConfs().localConfFile(node)).
 			WithHint("undo the edit, or first start the other server: %s", bus.ShellLiteral(c.StartCommand()))
 	}
 	return nil
@@ -88,7 +88,7 @@ func (c *Cluster) checkStartNotFailed(node string) error {
 	}
 	return bus.E(bus.Unavailable, "%w", c.ExplainFailure(errors.New("nats-server of "+node+" exited"), node)).
 		WithHint("read %s. If a setting has stopped the server, correct %s, and run the command again",
-			c.LogFile(node, NATSServer), c.localConfFile(node))
+			c.LogFile(node, NATSServer), c.ServerConfs().localConfFile(node))
 }
 
 // CheckRestart returns the named node, or an error if Restart would reject it.

@@ -31,7 +31,7 @@ func (c *Cluster) retire(ctx context.Context, node, row string) error {
 	}
 
 	// The remaining servers reload together below, so one bad setting could stop them all.
-	if err := c.CheckNoConfEdit(); err != nil {
+	if err := c.ServerConfs().CheckNoConfEdit(); err != nil {
 		return err
 	}
 

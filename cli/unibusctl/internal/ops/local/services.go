@@ -44,7 +44,7 @@ func (c *Cluster) startWith(node string, svc Service, extraEnv map[string]string
 			return err // nil if a check has refused the start
 		}
 		delete(c.state.Guards, node) // the previous server's guard may still be exiting
-		c.saveLoadedConf(node)
+		c.ServerConfs().saveLoadedConf(node)
 	}
 
 	p, err := c.launchRecorded(node, svc, cmd, digest)
@@ -209,7 +209,7 @@ func (c *Cluster) signalAndWait(ctx context.Context, keys []string, timeout time
 
 // ReloadServer tells a node's nats-server to load its files, without waiting for the outcome.
 func (c *Cluster) ReloadServer(node string) error {
-	c.saveLoadedConf(node)
+	c.ServerConfs().saveLoadedConf(node)
 	return c.state.Processes[ProcessKey(node, NATSServer)].Signal(syscall.SIGHUP)
 }
 

@@ -138,7 +138,7 @@ func TestOutdatedSyntaxInUseIsAccepted(t *testing.T) {
 			t.Errorf("%+v: %v", step, err)
 		}
 		for _, n := range c.LocalNodes() {
-			c.saveLoadedConf(n.Name)
+			c.ServerConfs().saveLoadedConf(n.Name)
 		}
 	}
 }
@@ -192,7 +192,7 @@ func reviewAll(t *testing.T, c *Cluster) error {
 	files, err := c.Generate(t.Context(), c.Inventory, nil /* natsConfs */)
 	must(t, err)
 	for _, n := range c.LocalNodes() {
-		if _, err := c.ReviewFiles(t.Context(), n.Name, files[n.Name]); err != nil {
+		if _, err := c.ServerConfs().ReviewFiles(t.Context(), n.Name, files[n.Name]); err != nil {
 			return err
 		}
 	}
@@ -202,7 +202,7 @@ func reviewAll(t *testing.T, c *Cluster) error {
 // A staged directory has the new files beside the operator's own, and the node's directory stays as it was.
 func TestStagingChangesNoNode(t *testing.T) {
 	c := configuredCluster(t)
-	must(t, os.WriteFile(c.localConfFile("n1"), []byte("trace: true"), 0o600))
+	must(t, os.WriteFile(c.ServerConfs().localConfFile("n1"), []byte("trace: true"), 0o600))
 	must(t, c.writeFile("nats.conf", []byte("max_payload: 2MB")))
 	files, err := c.Generate(t.Context(), c.Inventory, nil /* natsConfs */)
 	must(t, err)

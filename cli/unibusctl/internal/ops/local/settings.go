@@ -16,11 +16,15 @@ import (
 	"unibus.internal/internal/setting"
 )
 
-// This file reads and checks the operator's settings of the two services.
+// Settings reads and checks the operator's settings of the two services.
+type Settings struct{ cluster *Cluster }
+
+// Settings returns the cluster's Settings.
+func (c *Cluster) Settings() Settings { return Settings{c} }
 
 // SettingsFile returns the path of the optional file with the operator's settings for a service. It applies to all
 // nodes.
-func (c *Cluster) SettingsFile(s Service) string { return c.Path(string(s) + ".env") }
+func (s Settings) SettingsFile(svc Service) string { return s.cluster.Path(string(svc) + ".env") }
 
 // assignment is one KEY=VALUE line.
 type assignment struct {
@@ -95,8 +99,8 @@ func applyAssignments(env map[string]string, all []assignment) {
 }
 
 // readSettings returns the assignments in a service's settings file, or nil if there is no such file.
-func (c *Cluster) readSettings(s Service) ([]assignment, error) {
-	all, err := readEnvFile(c.SettingsFile(s))
+func (s Settings) readSettings(svc Service) ([]assignment, error) {
+	all, err := readEnvFile(s.SettingsFile(svc))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
@@ -105,24 +109,24 @@ func (c *Cluster) readSettings(s Service) ([]assignment, error) {
 
 // WarnAboutSettings warns about each line in the services' settings files that has no effect, or probably not the
 // intended one.
-func (c *Cluster) WarnAboutSettings() error {
-	for _, s := range []Service{AuthCallout, Membership} {
-		settings, err := c.readSettings(s)
+func (s Settings) WarnAboutSettings() error {
+	for _, svc := range []Service{AuthCallout, Membership} {
+		settings, err := s.readSettings(svc)
 		if err != nil {
 			return err
 		}
 
 		lineOfKey := map[string]int{}
 		for _, a := range settings {
-			position := fmt.Sprintf("%s:%d", c.SettingsFile(s), a.line)
-			if mistake := setting.Check("unibus-"+string(s), a.key); mistake != nil {
-				c.WarnAlways("%s: %s", position, mistake.Problem)
+			position := fmt.Sprintf("%s:%d", s.SettingsFile(svc), a.line)
+			if mistake := setting.Check("unibus-"+string(svc), a.key); mistake != nil {
+				s.cluster.WarnAlways("%s: %s", position, mistake.Problem)
 			}
 			if a.warning != "" {
-				c.WarnAlways("%s: %s", position, a.warning)
+				s.cluster.WarnAlways("%s: %s", position, a.warning)
 			}
 			if earlierLine := lineOfKey[a.key]; earlierLine > 0 {
-				c.WarnAlways("%s: %s is set again, so line %d has no effect", position, a.key, earlierLine)
+				s.cluster.WarnAlways("%s: %s is set again, so line %d has no effect", position, a.key, earlierLine)
 			}
 			lineOfKey[a.key] = a.line
 		}
@@ -132,14 +136,14 @@ func (c *Cluster) WarnAboutSettings() error {
 
 // CheckSettings has the auth and membership services among the given process keys validate their new settings, so that
 // a typo is found before any running service is stopped.
-func (c *Cluster) CheckSettings(keys []string) error {
-	for _, n := range c.LocalNodes() {
-		for _, s := range []Service{AuthCallout, Membership} {
-			if !slices.Contains(keys, ProcessKey(n.Name, s)) {
+func (s Settings) CheckSettings(keys []string) error {
+	for _, n := range s.cluster.LocalNodes() {
+		for _, svc := range []Service{AuthCallout, Membership} {
+			if !slices.Contains(keys, ProcessKey(n.Name, svc)) {
 				continue
 			}
-			if line, err := c.checkService(n.Name, s); err != nil {
-				return c.badSettingsError("restarted", n.Name, s, line, err)
+			if line, err := s.checkService(n.Name, svc); err != nil {
+				return s.badSettingsError("restarted", n.Name, svc, line, err)
 			}
 		}
 	}
@@ -148,16 +152,16 @@ func (c *Cluster) CheckSettings(keys []string) error {
 
 // CheckSettingsOfStopped returns an error if a line in a settings file would make a stopped service exit as soon as it
 // starts. It ignores all other failures, because a problem on one node must not keep the other nodes from starting.
-func (c *Cluster) CheckSettingsOfStopped() error {
-	for _, s := range []Service{AuthCallout, Membership} {
-		i := slices.IndexFunc(c.LocalNodes(), func(n inventory.Node) bool { return !c.IsRunning(n.Name, s) })
-		if i < 0 || !localfile.Exists(c.SettingsFile(s)) {
+func (s Settings) CheckSettingsOfStopped() error {
+	for _, svc := range []Service{AuthCallout, Membership} {
+		i := slices.IndexFunc(s.cluster.LocalNodes(), func(n inventory.Node) bool { return !s.cluster.IsRunning(n.Name, svc) })
+		if i < 0 || !localfile.Exists(s.SettingsFile(svc)) {
 			continue
 		}
 
-		node := c.LocalNodes()[i].Name
-		if line, err := c.checkService(node, s); line > 0 {
-			return c.badSettingsError("started", node, s, line, err)
+		node := s.cluster.LocalNodes()[i].Name
+		if line, err := s.checkService(node, svc); line > 0 {
+			return s.badSettingsError("started", node, svc, line, err)
 		}
 	}
 	return nil
@@ -165,18 +169,18 @@ func (c *Cluster) CheckSettingsOfStopped() error {
 
 // checkService runs a service with -check to validate its settings. If the service rejects them, it returns the error
 // and the number of the line in the settings file that causes it, or 0 if no line does.
-func (c *Cluster) checkService(node string, s Service) (line int, err error) {
-	cmd, err := c.defaultCommand(node, s)
+func (s Settings) checkService(node string, svc Service) (line int, err error) {
+	cmd, err := s.cluster.defaultCommand(node, svc)
 	if err != nil {
 		return 0, err
 	}
-	settings, err := c.readSettings(s)
+	settings, err := s.readSettings(svc)
 	if err != nil {
 		return 0, err
 	}
 
 	cmd.Args = append(cmd.Args, "-check")
-	cmd.Log = c.Path(node, "log", "check.log") // the running service still writes to its own log
+	cmd.Log = s.cluster.Path(node, "log", "check.log") // the running service still writes to its own log
 	check := func(lines []assignment) error {
 		trial := cmd
 		trial.Env = maps.Clone(cmd.Env)
@@ -198,11 +202,11 @@ func (c *Cluster) checkService(node string, s Service) (line int, err error) {
 	return 0, err
 }
 
-func (c *Cluster) badSettingsError(verb, node string, s Service, line int, err error) error {
-	at := c.SettingsFile(s)
+func (s Settings) badSettingsError(verb, node string, svc Service, line int, err error) error {
+	at := s.SettingsFile(svc)
 	if line > 0 {
 		at = fmt.Sprintf("%s:%d", at, line)
 	}
-	return bus.E(bus.Invalid, "nothing was %s, because %s would not start: %w", verb, ProcessKey(node, s), err).
+	return bus.E(bus.Invalid, "nothing was %s, because %s would not start: %w", verb, ProcessKey(node, svc), err).
 		WithHint("check %s, and repeat the command", at)
 }

@@ -29,12 +29,12 @@ func TestLinesOfSettings(t *testing.T) {
 		"HTTPS_PROXY=http://a:b#c@proxy:3128 # hq": "http://a:b#c@proxy:3128",
 	} {
 		must(t, c.writeFile("membership.env", []byte(line+"\n")))
-		if got, err := c.readSettings(Membership); err != nil || len(got) != 1 || got[0].value != want {
+		if got, err := c.Settings().readSettings(Membership); err != nil || len(got) != 1 || got[0].value != want {
 			t.Errorf("%q: %+v, %v; want %q", line, got, err, want)
 		}
 	}
 	must(t, c.writeFile("membership.env", []byte("\nUNIBUS_LEASE: 5s\n")))
-	if _, err := c.readSettings(Membership); err == nil || !strings.HasSuffix(err.Error(), "membership.env:2: expected KEY=VALUE") {
+	if _, err := c.Settings().readSettings(Membership); err == nil || !strings.HasSuffix(err.Error(), "membership.env:2: expected KEY=VALUE") {
 		t.Errorf("a line without an equals sign: %v", err)
 	}
 }
@@ -50,14 +50,14 @@ UNIBUS_STATE_DIR=/srv/state # new
 UNIBUS_LOG_FORMAT=json UNIBUS_LEASE=5s
 UNIBUS_LOG_FORMAT=text
 `)))
-	must(t, c.WarnAboutSettings())
+	must(t, c.Settings().WarnAboutSettings())
 	want := `:1: UNIBUS_MAX_WEBSOCKET is not a setting of unibus-membership, did you mean UNIBUS_MAX_WEBSOCKETS?
 :2: UNIBUS_USER_TTL is a setting of unibus-authcallout, and not of unibus-membership
 :3: # and what follows it are part of the value of UNIBUS_STATE_DIR: put the value in quotes
 :4: a second setting is part of the value of UNIBUS_LOG_FORMAT: give it a line of its own
 :5: UNIBUS_LOG_FORMAT is set again, so line 4 has no effect
 `
-	if got := strings.ReplaceAll(stderr.String(), "WARNING: "+c.SettingsFile(Membership), ""); got != want {
+	if got := strings.ReplaceAll(stderr.String(), "WARNING: "+c.Settings().SettingsFile(Membership), ""); got != want {
 		t.Errorf("got\n%swant\n%s", got, want)
 	}
 }
@@ -66,13 +66,13 @@ func TestLineOfABadSettingIsNamed(t *testing.T) {
 	c := configuredCluster(t)
 	useScript(t, c, `[ "$B" != bad ] || { echo B is wrong; exit 78; }`)
 	must(t, c.writeFile("membership.env", []byte("A=good\n\nB=bad\nC=good\n")))
-	for _, err := range []error{c.CheckSettings([]string{"n1/membership"}), c.CheckSettingsOfStopped()} {
+	for _, err := range []error{c.Settings().CheckSettings([]string{"n1/membership"}), c.Settings().CheckSettingsOfStopped()} {
 		if e, ok := errors.AsType[*bus.Error](err); !ok || !strings.Contains(e.Hint, "membership.env:3") || !strings.Contains(e.Msg, "B is wrong") {
 			t.Errorf("%#v", err)
 		}
 	}
 	useScript(t, c, "echo the certificate is missing; exit 78")
-	if err := c.CheckSettingsOfStopped(); err != nil {
+	if err := c.Settings().CheckSettingsOfStopped(); err != nil {
 		t.Errorf("a fault of one node keeps all from starting: %v", err)
 	}
 }

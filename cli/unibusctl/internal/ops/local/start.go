@@ -109,7 +109,7 @@ func (c *Cluster) StopOutdated(ctx context.Context, servicesByNode map[string][]
 		return nil
 	}
 
-	if err := c.CheckSettings(outdated); err != nil {
+	if err := c.Settings().CheckSettings(outdated); err != nil {
 		return err
 	}
 	c.warnOfEmptiedStreams(ctx, stoppingServers...)

@@ -191,7 +191,7 @@ func (s Store) ClearDamage(ctx context.Context, stream string) error {
 func (s Store) OverrideWait(ctx context.Context, stream string) error {
 	return s.cluster.withNode(ctx, s.node, func() error {
 		for _, n := range s.cluster.RunningServers() { // the recovery may restart each of them
-			if err := s.cluster.checkServerConf(ctx, n.Name); err != nil {
+			if err := s.cluster.ServerConfs().checkServerConf(ctx, n.Name); err != nil {
 				return err
 			}
 		}

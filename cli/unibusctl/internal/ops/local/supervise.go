@@ -171,7 +171,7 @@ func (s *Supervisor) restartExited(ctx context.Context, backoffs map[string]*res
 // from starting by its configuration, disk or clock.
 func (s *Supervisor) restartService(ctx context.Context, node string, svc Service) error {
 	if svc == NATSServer {
-		if err := s.checkServerConf(ctx, node); err != nil {
+		if err := s.ServerConfs().checkServerConf(ctx, node); err != nil {
 			return bus.E(bus.Invalid, "nats-server of %s has exited, and starts again once its configuration is corrected: %w", node, err)
 		}
 	}
@@ -242,7 +242,7 @@ func (c *Cluster) stopSupervisor(ctx context.Context) (wasRunning bool, err erro
 // renewCertificates replaces the local nodes' certificates if they expire soon, and makes nats-server reload them. The
 // Membership service notices the new files automatically.
 func (s *Supervisor) renewCertificates() error {
-	edited := s.serversWithEditedLocalConf()
+	edited := s.ServerConfs().serversWithEditedLocalConf()
 	var blocked error
 	for _, n := range s.LocalNodes() {
 		if _, err := s.pki().Ensure(s.Issuer(), s.Inventory, n); err != nil {
@@ -264,7 +264,7 @@ func (s *Supervisor) renewCertificates() error {
 			continue
 		case isBlocked:
 			blocked = bus.E(bus.Conflict, "the certificates of %s expire soon, but were not renewed, because that would load your edit of %s",
-				n.Name, s.localConfFile(n.Name)).WithHint("undo the edit, or apply it by restarting the service or container that runs the cluster")
+				n.Name, s.ServerConfs().localConfFile(n.Name)).WithHint("undo the edit, or apply it by restarting the service or container that runs the cluster")
 			continue
 		}
 

@@ -119,7 +119,7 @@ func (d *driver) run(ctx context.Context, r *rollout.Rollout) error {
 	_, isRolledBack := errors.AsType[*rollout.RolledBack](runErr)
 	err := d.WithLock(context.WithoutCancel(ctx), func() error {
 		for _, node := range r.Survivors {
-			if err := d.SaveWorkingConf(node); err != nil {
+			if err := d.ServerConfs().SaveWorkingConf(node); err != nil {
 				return err
 			}
 		}

@@ -83,7 +83,7 @@ func (d *driver) Install(ctx context.Context) error {
 	if err := d.install(ctx, d.withheld, nodeNames(d.LocalNodes())...); err != nil {
 		return err
 	}
-	return d.CheckSettings(d.toRestart)
+	return d.Settings().CheckSettings(d.toRestart)
 }
 
 func (d *driver) TryNATSConf(context.Context, string) (deploy.Trial, error) {

@@ -29,7 +29,7 @@ func (e *Editor) Change(ctx context.Context, edit func(*inventoryedit.Draft) err
 		if err := e.checkAllNodesLocal(); err != nil {
 			return err
 		}
-		if err := e.CheckConverted(ctx); err != nil {
+		if err := e.Conversion().CheckConverted(ctx); err != nil {
 			return err
 		}
 
@@ -84,7 +84,7 @@ func (e *Editor) prepareAndConfirm(ctx context.Context, draft *inventoryedit.Dra
 	if err != nil {
 		return nil, err
 	}
-	if len(e.LastGoodNATSConfsIfEdited()) > 0 {
+	if len(e.ServerConfs().LastGoodNATSConfsIfEdited()) > 0 {
 		e.WarnAlways("this command does not apply your edit of nats.conf. To apply it: %s", e.WithDir("unibusctl local up"))
 	}
 

@@ -19,7 +19,7 @@ type edit struct {
 // prepareEdit checks and plans the change from the nodes' files to c.Inventory. The nodes keep the nats.conf that they
 // have. The caller must hold the cluster's lock.
 func prepareEdit(ctx context.Context, c *local.Cluster) (*edit, error) {
-	if err := c.EnsureConfCopies(); err != nil {
+	if err := c.ServerConfs().EnsureConfCopies(); err != nil {
 		return nil, err
 	}
 	if err := CheckInventory(ctx, c); err != nil {
@@ -30,7 +30,7 @@ func prepareEdit(ctx context.Context, c *local.Cluster) (*edit, error) {
 		return nil, err
 	}
 
-	d := &driver{Cluster: c, changes: changes, keptNATSConfs: c.LastGoodNATSConfsIfEdited(), isInventoryOnly: true}
+	d := &driver{Cluster: c, changes: changes, keptNATSConfs: c.ServerConfs().LastGoodNATSConfsIfEdited(), isInventoryOnly: true}
 	if len(d.keptNATSConfs) > 0 {
 		d.changes = slices.DeleteFunc(changes, IsNATSConfChange)
 
@@ -47,7 +47,7 @@ func prepareEdit(ctx context.Context, c *local.Cluster) (*edit, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &edit{driver: d, rollout: r}, c.CheckNoLocalConfEdit()
+	return &edit{driver: d, rollout: r}, c.ServerConfs().CheckNoLocalConfEdit()
 }
 
 // checkWhileStopped returns an error if a cluster without running servers must not start with the wanted files.

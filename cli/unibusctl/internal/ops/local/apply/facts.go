@@ -76,7 +76,7 @@ func (d *driver) review(ctx context.Context) error {
 		return err
 	}
 	for _, n := range d.LocalNodes() {
-		if _, err := d.ReviewFiles(ctx, n.Name, files[n.Name]); err != nil {
+		if _, err := d.ServerConfs().ReviewFiles(ctx, n.Name, files[n.Name]); err != nil {
 			return err
 		}
 	}
@@ -112,7 +112,7 @@ func (d *driver) compare(ctx context.Context, w rollout.Withheld) ([]deploy.Node
 
 // nodesWithOutdatedNATSConf returns, by node, the nats.conf that a running server has instead of the wanted one.
 func (d *driver) nodesWithOutdatedNATSConf() map[string]*string {
-	outdated := d.LastGoodNATSConfsIfEdited()
+	outdated := d.ServerConfs().LastGoodNATSConfsIfEdited()
 	maps.DeleteFunc(outdated, func(node string, _ *string) bool { return d.isInventoryOnly || !d.IsRunning(node, local.NATSServer) })
 	return outdated
 }
@@ -127,7 +127,7 @@ func (d *driver) compareNode(ctx context.Context, h *remote.Host, files []remote
 	state.Streams, _ = remote.StoredAppStreams(d.StoreDir(h.Name)) // an unreadable store exempts no account from a check
 
 	err = d.WithStaged(h.Name, files, func(dir string) error {
-		state.Trial = testConfig(ctx, d.Program(local.NATSServer), d.LoadedDir(h.Name), dir)
+		state.Trial = testConfig(ctx, d.Program(local.NATSServer), d.ServerConfs().LoadedDir(h.Name), dir)
 		return nil
 	})
 	return state, err
@@ -162,7 +162,7 @@ func (d *driver) examine(ctx context.Context, state deploy.NodeState) (rollout.N
 
 	n.Running, _ = local.ReadVarz(ctx, state.Host.Node) // without it, the node counts as down
 	n.OutdatedNATSConf = d.nodesWithOutdatedNATSConf()[node]
-	n.IsLocalConfEdited = d.HasEditedLocalConf(node)
+	n.IsLocalConfEdited = d.ServerConfs().HasEditedLocalConf(node)
 
 	for _, s := range local.Services() {
 		unit := remote.Unit{Name: unitPrefix + string(s), State: "active"}

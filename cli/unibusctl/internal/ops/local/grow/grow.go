@@ -72,13 +72,13 @@ func Run(ctx context.Context, c *local.Cluster, o TargetHosts) (result Result, e
 	if err != nil {
 		return result, err
 	}
-	if err := c.CheckConverted(ctx); err != nil {
+	if err := c.Conversion().CheckConverted(ctx); err != nil {
 		return result, err
 	}
 	if err := c.LoadState(); err != nil {
 		return result, err
 	}
-	if err := c.CheckNoConfEdit(); err != nil {
+	if err := c.ServerConfs().CheckNoConfEdit(); err != nil {
 		return result, err
 	}
 	c.Invoked().Heading = g.target.Heading()
@@ -241,7 +241,7 @@ func (g *growth) stage(ctx context.Context) error {
 	silent.Invoked().JSON = true
 
 	// The empty hosts can't show that they join a cluster that has formed.
-	o := deploy.Options{Inventory: g.TargetFile, SSHConfig: g.SSHConfig, AddsOwnRoute: g.ReadLevel(ctx) >= stream.Level13}
+	o := deploy.Options{Inventory: g.TargetFile, SSHConfig: g.SSHConfig, AddsOwnRoute: g.Conversion().ReadLevel(ctx) >= stream.Level13}
 	return deploy.Stage(ctx, silent, o,
 		deploy.Sources{Secrets: g.targetPath("secrets"), PKI: string(g.targetPKI()), Bin: g.Bin, Units: g.Units})
 }

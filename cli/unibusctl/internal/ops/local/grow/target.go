@@ -190,10 +190,10 @@ func checkStopped(earlier inventory.Node, connectErr error, isDeclaredDead bool)
 // balancer names and n1's address.
 func (g *growth) warnAboutLeftovers() {
 	for _, s := range []local.Service{local.AuthCallout, local.Membership} {
-		if localfile.Exists(g.SettingsFile(s)) {
+		if localfile.Exists(g.Settings().SettingsFile(s)) {
 			g.Infof("WARNING: the settings in %s won't be copied to the new hosts. Add them on each host first: "+
 				"systemctl edit --force unibus-%s",
-				g.SettingsFile(s), s)
+				g.Settings().SettingsFile(s), s)
 		}
 	}
 

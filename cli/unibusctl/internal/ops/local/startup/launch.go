@@ -41,7 +41,7 @@ func (s *starter) launch(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := s.WarnAboutSettings(); err != nil {
+	if err := s.Settings().WarnAboutSettings(); err != nil {
 		return err
 	}
 	for _, warning := range natsversion.Warnings(natsversion.OfBinary(ctx, s.Program(local.NATSServer))) {
@@ -68,7 +68,7 @@ func (s *starter) checkAndSaveOptions(ctx context.Context) error {
 			return err
 		}
 		apply.WarnOfEditedShares(s.Cluster)
-		if err := s.EnsureConfCopies(); err != nil {
+		if err := s.ServerConfs().EnsureConfCopies(); err != nil {
 			return err
 		}
 	}
@@ -105,7 +105,7 @@ func (s *starter) reviewNodes(ctx context.Context) (idle idleNodes, err error) {
 	isHealthy := !slices.Contains(slices.Collect(maps.Values(isServing)), false)
 
 	for _, n := range s.LocalNodes() {
-		verdict, err := s.ReviewFiles(ctx, n.Name, files[n.Name])
+		verdict, err := s.ServerConfs().ReviewFiles(ctx, n.Name, files[n.Name])
 		if err != nil {
 			return nil, err
 		}
@@ -126,7 +126,7 @@ func (s *starter) reviewNodes(ctx context.Context) (idle idleNodes, err error) {
 // stoppableServices returns the services of an idle node that may restart at once. A server doesn't try an edited
 // local.conf, which can't be rolled back, while another server is stopped.
 func (s *starter) stoppableServices(node string) []local.Service {
-	if s.HasEditedLocalConf(node) && len(s.RunningServers()) < len(s.LocalNodes()) {
+	if s.ServerConfs().HasEditedLocalConf(node) && len(s.RunningServers()) < len(s.LocalNodes()) {
 		return []local.Service{local.AuthCallout, local.Membership}
 	}
 	return local.Services()
@@ -143,7 +143,7 @@ func (s *starter) installAndStop(ctx context.Context, idle idleNodes) error {
 	}
 	pending, _ := apply.PendingChanges(s.Cluster) // Generate has reported an unreadable file
 
-	kept := s.LastGoodNATSConfsIfEdited()
+	kept := s.ServerConfs().LastGoodNATSConfsIfEdited()
 	mayStop := map[string][]local.Service{}
 	for _, n := range idle {
 		mayStop[n.name] = n.mayStop
@@ -157,13 +157,13 @@ func (s *starter) installAndStop(ctx context.Context, idle idleNodes) error {
 	if err := s.queueForAudit(pending); err != nil {
 		return err
 	}
-	if err := s.CheckSettingsOfStopped(); err != nil {
+	if err := s.Settings().CheckSettingsOfStopped(); err != nil {
 		return err
 	}
 
 	for _, n := range idle {
 		if n.isRepaired { // never fall back to the file that broke the node
-			if err := s.SaveWorkingConf(n.name); err != nil {
+			if err := s.ServerConfs().SaveWorkingConf(n.name); err != nil {
 				return err
 			}
 		}
@@ -198,7 +198,7 @@ func (s *starter) queueForAudit(changes []applied.Change) error {
 // withdrawNATSConf gives the named nodes their last working nats.conf back. They keep the current accounts, shares and
 // keys, so this never restores access.
 func (s *starter) withdrawNATSConf(ctx context.Context, names []string) error {
-	working := s.LastGoodNATSConfsIfEdited()
+	working := s.ServerConfs().LastGoodNATSConfsIfEdited()
 	if len(working) == 0 {
 		return nil
 	}
@@ -229,12 +229,12 @@ func (s *starter) waitHealthyOrFallBack(ctx context.Context) error {
 	if healthErr == nil {
 		var err error
 		for _, node := range launched {
-			err = errors.Join(err, s.SaveWorkingConf(node))
+			err = errors.Join(err, s.ServerConfs().SaveWorkingConf(node))
 		}
 		return err
 	}
 
-	working := s.LastGoodNATSConfsIfEdited()
+	working := s.ServerConfs().LastGoodNATSConfsIfEdited()
 	withEdit := slices.DeleteFunc(launched, func(node string) bool { return working[node] == nil })
 	if len(withEdit) == 0 {
 		return healthErr

@@ -62,7 +62,7 @@ func Up(ctx context.Context, c *local.Cluster, o Options) (started Started, err 
 
 	s := newStarter(c, o)
 	err = c.WithLock(ctx, func() error {
-		if s.awaitsConversion, err = c.CheckLevelBeforeStart(ctx); err != nil {
+		if s.awaitsConversion, err = c.Conversion().CheckLevelBeforeStart(ctx); err != nil {
 			return err
 		}
 		if err := c.CheckNotSupervised(); err != nil {
@@ -80,7 +80,7 @@ func Up(ctx context.Context, c *local.Cluster, o Options) (started Started, err 
 	case err != nil:
 		return started, err
 	case s.awaitsConversion:
-		return started, c.WaitingError()
+		return started, c.Conversion().WaitingError()
 	}
 	return started, cmp.Or(s.problems()...)
 }
@@ -100,7 +100,7 @@ func Supervise(ctx context.Context, c *local.Cluster, o Options, ready func(Star
 	s := newStarter(c, o)
 	var supervisor *local.Supervisor
 	err = c.WithLock(ctx, func() error {
-		if s.awaitsConversion, err = c.CheckLevelBeforeStart(ctx); err != nil {
+		if s.awaitsConversion, err = c.Conversion().CheckLevelBeforeStart(ctx); err != nil {
 			return err
 		}
 		if supervisor, err = c.BecomeSupervisor(); err != nil || s.haveAllMoved() {
@@ -129,7 +129,7 @@ func (s *starter) finishAndSupervise(ctx context.Context, supervisor *local.Supe
 			return err
 		}
 		if s.awaitsConversion { // keep running, because the conversion needs the servers
-			s.Warn(s.WaitingError())
+			s.Warn(s.Conversion().WaitingError())
 		} else if err := ready(started); err != nil {
 			return err
 		}
@@ -168,7 +168,7 @@ func Render(ctx context.Context, c *local.Cluster, o Options) error {
 // The caller must not hold the cluster's lock. A node that finds corruption needs the lock to restart its server, and
 // can't become healthy until then.
 func (s *starter) finish(ctx context.Context) (started Started, err error) {
-	needsConversion, err := s.CheckLevelAfterStart(ctx)
+	needsConversion, err := s.Conversion().CheckLevelAfterStart(ctx)
 	s.awaitsConversion = s.awaitsConversion || needsConversion
 	if err != nil || s.awaitsConversion {
 		return started, err
