@@ -94,6 +94,9 @@ func (s State) handleRank(u record.User) int {
 // that no user record has changed.
 func (s State) LastUserSequence() uint64 { return s.table.newestUserSeq }
 
+// HasUsers reports whether any user record can be decoded.
+func (s State) HasUsers() bool { return s.table.usersByHandle.Len() > 0 }
+
 // UserRecordCount returns the number of user records, including those that can't be decoded.
 func (s State) UserRecordCount() int {
 	n := s.table.usersByHandle.Len() // the readable ones

@@ -292,7 +292,7 @@ func writeSSO(ctx context.Context, s *Store, requested bus.SSOSettings) (Result,
 
 	return s.withRetry(ctx, access.SSOKey, func(a *Attempt) (Result, error) {
 		state, cond := a.beginUserWrite(ctx)
-		if state.UserRecordCount() == 0 { // Bootstrap requires that no record exists yet
+		if !state.HasUsers() { // Bootstrap requires that no record exists yet
 			return Result{}, bus.E(bus.Conflict, "this cluster has no admin yet").
 				WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
 		}
