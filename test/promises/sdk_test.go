@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -20,7 +21,7 @@ import (
 
 const rootPackage = "unibus.internal/bus"
 
-// sdkPackages are the packages that applications import. The root package also has server code.
+// sdkPackages are the packages that applications import.
 var sdkPackages = []string{rootPackage, rootPackage + "/client", rootPackage + "/seal", rootPackage + "/sig"}
 
 // Programs that use the baseline's public Go names compile against today's, and find the same fields in JSON.
@@ -56,6 +57,9 @@ func (r release) loadSDK(t *testing.T) map[string]*types.Package {
 	return byPath
 }
 
+// promotedMethod is what apidiff adds when it reports a method again for each type that embeds its receiver.
+var promotedMethod = regexp.MustCompile(`, method set of \*?\w+`)
+
 // incompatibilities returns what a program written for the old package misses in the new one.
 func incompatibilities(old, now *types.Package) []string {
 	var out []string
@@ -65,9 +69,11 @@ func incompatibilities(old, now *types.Package) []string {
 			if what != c.Message {
 				what += ": another value"
 			}
-			out = append(out, what)
+			out = append(out, promotedMethod.ReplaceAllString(what, ""))
 		}
 	}
+	slices.Sort(out)
+	out = slices.Compact(out)
 	return append(out, brokenPromises(jsonNames(old), jsonNames(now))...)
 }
 
