@@ -68,14 +68,6 @@ linters:
           deny:
             - pkg: github.com/nats-io/jwt
               desc: only the auth service issues JWTs
-        sys:
-          files: ["**/bus/sys/**"]
-          list-mode: lax
-          allow:
-            - unibus.internal/bus/internal/nkey/nkeytest
-          deny:
-            - pkg: unibus.internal/bus/
-              desc: internal/natsd/sys imports only the root package bus
         http:
           files: ["!**/services/membership/**"]
           deny:
@@ -88,95 +80,98 @@ linters:
           deny:
             - pkg: github.com/urfave/cli
               desc: only the commands and term parse command lines; the other packages take options
-        # Access, audit and files build on internal/natsd/stream. If it imported them,
-        # each would depend on all the others.
-        stream:
-          files: ["**/bus/stream/*.go"]
+        # The modules keep the SDK apart from the product, and Go's rule for internal directories keeps the programs apart.
+        sdk:
+          files: ["**/bus/internal/**", "**/bus/wire/**", "!$test"]
           deny:
-            - pkg: unibus.internal/bus/
-              desc: internal/natsd/stream imports only the root package bus; pass in what it needs
-        # internal/control/change builds on internal/control/lease, and internal/control/lease on internal/control/access.
-        access:
-          files: ["**/bus/access/*.go"]
+            - pkg: unibus.internal/bus/client
+              desc: bus/client builds on these packages
+        natsd:
+          files: ["**/internal/natsd/**", "!$test"]
           list-mode: lax
           allow:
-            - unibus.internal/internal/natsd/stream
-            - unibus.internal/internal/control/probes
-            - unibus.internal/internal/control/transition
-            - unibus.internal/internal/control/access/accesstest
-            - unibus.internal/internal/control/access$
+            - unibus.internal/internal/natsd/
+            - unibus.internal/internal/atomicfile
+            - unibus.internal/internal/tick
+            - unibus.internal/internal/wording
           deny:
-            - pkg: unibus.internal/bus/
-              desc: internal/control/access decides from the records that it is given
+            - pkg: unibus.internal/internal/
+              desc: internal/natsd knows nats-server, and nothing about users or rooms
+        control:
+          files: ["**/internal/control/**", "!$test"]
+          list-mode: lax
+          allow:
+            - unibus.internal/internal/control/
+            - unibus.internal/internal/natsd/
+            - unibus.internal/internal/hook
+            - unibus.internal/internal/atomicfile
+            - unibus.internal/internal/tick
+            - unibus.internal/internal/wording
+          deny:
+            - pkg: unibus.internal/internal/
+              desc: the other packages build on internal/control
+        rules:
+          files: ["**/internal/control/{natsperm,record,ssorule,impact,transition,access}/*.go", "!$test"]
+          list-mode: lax
+          allow:
+            - unibus.internal/internal/control/doctoruser
+            - unibus.internal/internal/control/natsperm
+            - unibus.internal/internal/control/record
+            - unibus.internal/internal/control/ssorule
+            - unibus.internal/internal/control/transition
+            - unibus.internal/internal/natsd/stream
+          deny:
+            - pkg: unibus.internal/internal/
+              desc: these packages decide from the records that they are given
             - pkg: github.com/nats-io/nats.go
-              desc: internal/control/access makes no requests
+              desc: these packages make no requests
             - pkg: sync
-              desc: internal/control/access has no locks; a Table that others read never changes
+              desc: these packages have no locks; a Table that others read never changes
         lease:
-          files: ["**/bus/lease/*.go"]
+          files: ["**/internal/control/lease/*.go"]
           list-mode: lax
           allow:
             - unibus.internal/internal/control/access
             - unibus.internal/internal/control/quorum
-            - unibus.internal/internal/natsd/stream
-            - unibus.internal/internal/natsd/sys
+            - unibus.internal/internal/control/record
           deny:
-            - pkg: unibus.internal/bus/
-              desc: internal/control/lease imports only access, quorum, stream and sys, and nothing that changes records
-        change:
-          files: ["**/bus/change/*.go", "**/bus/roomkeys/*.go"]
+            - pkg: unibus.internal/internal/control/
+              desc: package lease imports nothing that changes records
+        audit:
+          files: ["**/internal/control/audit/*.go"]
           deny:
-            - pkg: unibus.internal/internal/room/files
-              desc: files of rooms build on internal/control/change, not the other way round
-            - pkg: unibus.internal/internal/room/history
-              desc: access never depends on the messages of a room
-            - pkg: unibus.internal/internal/control/rescue
-              desc: internal/control/rescue builds on internal/control/change, not the other way round
+            - pkg: unibus.internal/internal/control/
+              desc: the audit log records what the other packages do, so it must not call them or wait for them
+        admin:
+          files: ["**/internal/{control,room,account,backup,health}/**", "**/services/authcallout/**"]
+          deny:
+            - pkg: unibus.internal/internal/control/admin
+              desc: only the membership service and unibusctl use package admin
         # A wrong setting, sequence or timeout of JetStream gives stale results,
         # so only few packages use it directly.
         jetstream:
-          files: ["!**/bus/{stream,replica,lease,change,rescue,audit,files,history}/*.go", "!**/services/membership/recorder/*.go", "!**/cli/unibusctl/internal/data/convert/*.go", "!**/test/**",
+          files: ["!**/internal/natsd/**", "!**/internal/room/**", "!**/internal/control/{lease,change,rescue,audit}/*.go", "!**/test/**",
+            "!**/services/membership/internal/rooms/recorder/*.go", "!**/cli/unibusctl/internal/data/convert/*.go",
             # These keep records that no decision depends on.
-            "!**/services/membership/internal/shareaudit/bucket.go",
-            "!**/internal/backups/record.go",
+            "!**/shareaudit/bucket.go", "!**/backups/record.go",
             # These only read the settings and state of streams.
-            "!**/services/membership/internal/gateway/stream_info.go", "!**/services/membership/internal/streamaudit/settings.go",
+            "!**/gateway/stream_info.go", "!**/streamaudit/settings.go",
             # These manage the consumers of users, and define no stream.
-            "!**/services/membership/internal/queues/*.go", "!**/cli/unibusctl/internal/data/backup/*cursors.go", "!**/bus/client/{queue,queue_quorum,jetstream_api,last_value}.go"]
+            "!**/rooms/queues/*.go", "!**/data/backup/*cursors.go", "!**/bus/client/{queue,queue_quorum,jetstream_api,last_value}.go"]
           deny:
             - pkg: github.com/nats-io/nats.go/jetstream
               desc: use internal/natsd/stream, or a package that builds on it
-        # internal/control/rescue, which only those two use, reads the actions that internal/control/admin logs.
-        admin:
-          files: ["!**/bus/{admin,rescue}/**", "!**/services/membership/**", "!**/cli/unibusctl/**", "!**/test/**"]
-          deny:
-            - pkg: unibus.internal/internal/control/admin
-              desc: only the membership service and unibusctl use internal/control/admin
-        client:
-          files: ["**/bus/client/**"]
-          deny:
-            - pkg: unibus.internal/internal/control/access
-              desc: the SDK uses the API and rooms, and never reads the records
-            - pkg: unibus.internal/internal/control/lease
-              desc: the SDK uses the API and rooms, and never reads the records
-        # The audit log records what the other packages do, so it must not call them
-        # or wait for them.
-        audit:
-          files: ["**/bus/audit/*.go"]
-          list-mode: lax
-          allow:
-            - unibus.internal/internal/natsd/stream
-            - unibus.internal/internal/natsd/replica
-            - unibus.internal/bus/internal/nkey # for the keys of its tests
-          deny:
-            - pkg: unibus.internal/bus/
-              desc: internal/control/audit imports only bus, internal/natsd/stream and internal/natsd/replica
         # The folders of unibusctl are layers: cmd, then ops and data, then the rest.
         commands:
           files: ["**/cli/unibusctl/internal/**", "!**/cli/unibusctl/internal/cmd/**"]
           deny:
             - pkg: unibus.internal/cli/unibusctl/internal/cmd
               desc: the packages below the commands take options, and know no flags or settings
+        terminal:
+          files: ["**/cli/unibusctl/internal/**", "!**/cli/unibusctl/internal/cmd/**", "!$test", "!**/localtest/*.go"]
+          deny:
+            - pkg: unibus.internal/cli/unibusctl/internal/term
+              desc: the packages below the commands report through package dialog
         command-groups:
           files: ["**/cli/unibusctl/internal/cmd/**"]
           list-mode: lax
@@ -202,19 +197,25 @@ linters:
             - unibus.internal/cli/unibusctl/internal/ops/nodes # the web UI shows their health
             - unibus.internal/cli/unibusctl/internal/ops/inventory # for addresses
             - unibus.internal/cli/unibusctl/internal/ops/pki # join checks the CA
-            - unibus.internal/internal/account/applimit
-            - unibus.internal/internal/health/condition # only a table of codes
-            - unibus.internal/internal/health/healthz # only the types of a public response
-            - unibus.internal/internal/natsd/jsapi
-            - unibus.internal/bus/wire/wildcard
+            - unibus.internal/internal/natsd/jsapi # only types
           deny:
             - pkg: unibus.internal/cli/unibusctl/internal/ops
               desc: these packages act as a user, through the API and the SDK
             - pkg: unibus.internal/cli/unibusctl/internal/data
               desc: these packages act as a user, through the API and the SDK
-            - pkg: unibus.internal/internal
+            - pkg: unibus.internal/internal/natsd
               desc: these packages never ask nats-server with the keys of a node
+            - pkg: unibus.internal/internal/backup
+              desc: these packages never ask nats-server with the keys of a node
+            - pkg: unibus.internal/internal/control/access
+              desc: these packages never read the records
+            - pkg: unibus.internal/internal/control/admin
+              desc: these packages never read the records
+            - pkg: unibus.internal/internal/control/change
+              desc: these packages never read the records
             - pkg: unibus.internal/internal/control/lease
+              desc: these packages never read the records
+            - pkg: unibus.internal/internal/control/rescue
               desc: these packages never read the records
         offline:
           files: ["**/cli/unibusctl/internal/ops/{inventory,pki,nodeconf,deploy}/*.go", "**/cli/unibusctl/internal/data/migrate/{oldconf,plan}/*.go"]
