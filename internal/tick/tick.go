@@ -1,4 +1,4 @@
-// Package tick aligns periodic work with the clock.
+// Package tick waits: for a delay to end, or for the next run of periodic work.
 package tick
 
 import "time"

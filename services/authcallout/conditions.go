@@ -8,7 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/health/condition"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // closingGrace is how long connections may wait to be closed before that is reported. It matches the alert UnibusClosingUnproven.
@@ -24,7 +24,7 @@ func (p *process) relayConditions(ctx context.Context) {
 	var auditDrops, lateDisconnects condition.Recent        // Observe reports whether a counter has risen within the last hour
 	var pendingDisconnects, silentServers condition.Lasting // Observe returns how long a problem has lasted
 
-	for stream.Pause(ctx, condition.RelayInterval) == nil {
+	for tick.Pause(ctx, condition.RelayInterval) == nil {
 		now := time.Now()
 		var faults []bus.NodeFault
 		addFault := func(code bus.FaultCode, problem, nextCommand string) {

@@ -33,7 +33,6 @@ import (
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/health/probe"
-	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/internal/tick"
 	"unibus.internal/services/authcallout/internal/callout"
@@ -117,7 +116,7 @@ func (p *process) inspectServer(ctx context.Context) error {
 		if err != nil {
 			p.setStatus("waiting for the own nats-server: " + err.Error())
 			_, _ = daemon.SdNotify(false, daemon.SdNotifyWatchdog) // keep systemd's watchdog satisfied during the wait
-			_ = stream.Pause(ctx, serverRetryInterval)
+			_ = tick.Pause(ctx, serverRetryInterval)
 			continue
 		}
 		return checkServerInfo(info, p.cfg.natsURL)
@@ -467,7 +466,7 @@ func (p *process) verifyCallout(ctx context.Context) error {
 		// Wait until a request could arrive here: this instance must be connected, and have joined the instances that
 		// take requests.
 		if !p.isListening() {
-			_ = stream.Pause(ctx, 100*time.Millisecond)
+			_ = tick.Pause(ctx, 100*time.Millisecond)
 			continue
 		}
 
@@ -490,7 +489,7 @@ func (p *process) verifyCallout(ctx context.Context) error {
 				return fmt.Errorf("%s refuses unknown clients without asking this service: see auth_callout in conf.d/accounts.conf", p.cfg.natsURL)
 			}
 		}
-		_ = stream.Pause(ctx, min(maxProbeInterval, time.Duration(rejections+1)*maxProbeInterval/20))
+		_ = tick.Pause(ctx, min(maxProbeInterval, time.Duration(rejections+1)*maxProbeInterval/20))
 	}
 	return nil
 }

@@ -8,9 +8,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/seal"
-	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/room/history"
 	"unibus.internal/internal/room/roomkeys"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -26,7 +26,7 @@ const (
 func pruneRoomKeys(ctx context.Context, log *slog.Logger, svc components) {
 	// A purged room gets no new keys. Once it has none left, it is listed here and skipped.
 	isPurgedAndKeyless := map[bus.RoomID]bool{}
-	for stream.Pause(ctx, keyPruneInterval/2+rand.N(keyPruneInterval)) == nil {
+	for tick.Pause(ctx, keyPruneInterval/2+rand.N(keyPruneInterval)) == nil {
 		for _, room := range svc.view.State().Rooms() {
 			// MustPurge is true for a purged room, except while it is being restored from a backup. A restore brings
 			// keys back, so such a room is no longer skipped.

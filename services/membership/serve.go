@@ -23,6 +23,7 @@ import (
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/room/files"
+	"unibus.internal/internal/tick"
 	"unibus.internal/services/membership/internal/accounts/appwatch"
 	"unibus.internal/services/membership/internal/accounts/connevents"
 	"unibus.internal/services/membership/internal/accounts/issuerkeys"
@@ -239,7 +240,7 @@ func bootstrap(ctx context.Context, log *slog.Logger, svc components) {
 		log.Error("buckets are not ready; trying again", "err", err)
 		svc.health.SetStartupStep(health.ErrorWithHint(err))
 		if bus.CodeOf(err) == bus.Conflict { // only an operator can convert old data or correct a stream, so retry slowly
-			_ = stream.Pause(ctx, 5*time.Second)
+			_ = tick.Pause(ctx, 5*time.Second)
 		}
 	}
 }

@@ -74,7 +74,7 @@ const forwarderRefreshInterval = 6 * time.Hour
 // nodes do so at once.
 func runReconciler(ctx context.Context, log *slog.Logger, svc components) {
 	var refreshedAt time.Time
-	for stream.Pause(ctx, reconcileInterval+rand.N(reconcileInterval)) == nil {
+	for tick.Pause(ctx, reconcileInterval+rand.N(reconcileInterval)) == nil {
 		if !svc.mayPurge() { // true only on the primary node, and only if another node agrees with its clock
 			continue
 		}

@@ -9,8 +9,8 @@ var shareControls = []Control{
 	},
 	{
 		"share-passed-on", "an account reaches one with which no share connects it",
-		[]Edit{{"internal/account/shareset/share_set.go", "s.From == first.To && wildcard", "false && wildcard"}},
-		[]Test{{Dir: "internal/account/shareset", Name: "TestSharesThatConflictAreRefused"}},
+		[]Edit{{"internal/natsd/shareset/share_set.go", "s.From == first.To && wildcard", "false && wildcard"}},
+		[]Test{{Dir: "internal/natsd/shareset", Name: "TestSharesThatConflictAreRefused"}},
 	},
 	{
 		"share-by-hand", "a share that is typed into a node's files passes config check",
@@ -39,7 +39,7 @@ var shareControls = []Control{
 	},
 	{
 		"share-indirect", "a third account reads the requests to a shared service, and nothing warns",
-		[]Edit{{"internal/account/shareset/share_indirect.go", "if hasRightKinds &&", "if false && hasRightKinds &&"}},
-		[]Test{{Dir: "internal/account/shareset", Name: "TestIndirectShares"}},
+		[]Edit{{"internal/natsd/shareset/share_indirect.go", "if hasRightKinds &&", "if false && hasRightKinds &&"}},
+		[]Test{{Dir: "internal/natsd/shareset", Name: "TestIndirectShares"}},
 	},
 }

@@ -19,7 +19,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/access/accesstest"
-	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
@@ -107,7 +106,7 @@ func copyOf(state access.State, sample any) (stored any, ok bool) {
 		return sso, sso.Issuer != ""
 	case record.User:
 		if u, _, ok := state.User(s.Key); ok || s.Hook == nil {
-			if grants := slices.Clone(u.AccountGrants()); len(grants) == 1 && grants[0].GrantedBy != admin.Direct {
+			if grants := slices.Clone(u.AccountGrants()); len(grants) == 1 && grants[0].GrantedBy != record.DirectActor {
 				sample := s.AccountGrants()[0] // apply grants it anew
 				grants[0].GrantedAt, grants[0].GrantedBy = sample.GrantedAt, sample.GrantedBy
 				u = u.WithAccountGrants(grants)

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/room/history"
+	"unibus.internal/internal/tick"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -86,7 +87,7 @@ func restoreFullRoomWhilePublishing(ctx context.Context, nc *nats.Conn, room bus
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go func() {
-		for stream.Pause(ctx, time.Millisecond) == nil {
+		for tick.Pause(ctx, time.Millisecond) == nil {
 			if _, err := nc.Request(subject, []byte("new"), 50*time.Millisecond); err == nil {
 				return
 			}

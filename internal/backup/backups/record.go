@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/rescue"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // These keys are stored in the invites bucket because backups don't include it, and a restored cluster should count as
@@ -98,7 +99,7 @@ func Update(ctx context.Context, nc *nats.Conn, now time.Time, change func(*Reco
 		if _, err := store(ctx, nc, recordKey, after, stored.Sequence); bus.CodeOf(err) != bus.Conflict {
 			return record, err
 		}
-		if err := stream.Pause(ctx, 50*time.Millisecond); err != nil {
+		if err := tick.Pause(ctx, 50*time.Millisecond); err != nil {
 			return Record{}, err
 		}
 	}

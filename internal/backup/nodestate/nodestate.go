@@ -19,6 +19,7 @@ import (
 
 	"unibus.internal/internal/control/rescue"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -132,7 +133,7 @@ func Ignore(ctx context.Context, nc *nats.Conn, names []string) error {
 			return fmt.Errorf("no node has marked the state backup %s as ignored: %w", names[0], err)
 		}
 		names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(marked, name) })
-		_ = stream.Pause(ctx, 100*time.Millisecond) // the next Fetch fails if ctx has ended
+		_ = tick.Pause(ctx, 100*time.Millisecond) // the next Fetch fails if ctx has ended
 	}
 	return nil
 }

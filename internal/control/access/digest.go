@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/control/probes"
+	"unibus.internal/internal/control/doctoruser"
 	"unibus.internal/internal/control/record"
 )
 
@@ -58,7 +58,7 @@ func digestedContent(e *entry, sso bus.SSOSettings) any {
 // Those writes come from unibusctl doctor and from single sign-on refreshes. It is safe to ignore them because they
 // only push an expiry further out, so a backup that misses them grants no extra access.
 func withoutRoutineFields(u record.User, sso bus.SSOSettings) record.User {
-	if probes.IsProbe(u) { // a test user, whose expiry each run of unibusctl doctor extends
+	if doctoruser.Is(u) { // a test user, whose expiry each run of unibusctl doctor extends
 		return record.User{Key: u.Key, Handle: u.Handle, Role: u.Role, Status: u.Status}
 	}
 	if u.Account == nil { // no single sign-on identity

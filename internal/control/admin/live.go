@@ -16,12 +16,9 @@ import (
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
-
-// Direct is the actor name, in records and in the audit log, for changes that an operator makes directly with the ops seed
-// instead of through the API.
-const Direct = "direct"
 
 // auditWriteTimeout is the default timeout for writing the audit entry that precedes a change.
 const auditWriteTimeout = 1500 * time.Millisecond
@@ -129,13 +126,13 @@ func Open(ctx context.Context, opts OpenOptions) (live *Live, err error) {
 
 	// Build the parts: the View, the store that writes changes, and the audit writer.
 	view, err := lease.New(lease.Config{
-		Conn: opts.Conn, Service: "unibusctl", Node: Direct,
+		Conn: opts.Conn, Service: "unibusctl", Node: record.DirectActor,
 		Keep: access.Keep{EncryptionKeys: true, Raw: opts.Raw}, Brief: true, // Brief marks a short-lived process
 	})
 	if err != nil {
 		return nil, err
 	}
-	store, err := change.New(change.Config{View: view, Actor: Direct, OnWait: opts.Waiting})
+	store, err := change.New(change.Config{View: view, Actor: record.DirectActor, OnWait: opts.Waiting})
 	if err != nil {
 		return nil, err
 	}
@@ -413,8 +410,8 @@ func (l *Live) timestamp() time.Time { return l.Now().UTC().Truncate(time.Millis
 func (l *Live) Audit(ctx context.Context, q bus.AuditQuery) (records []bus.AuditRecord, next string, err error) {
 	// The callback resolves a user in the query to keys. A username stands for all the keys that the user has had.
 	return audit.Read(ctx, l.Conn, q, func(user string) (nkeys []string, err error) {
-		if user == Direct { // not a user, but the actor name for changes that bypass the API
-			return []string{Direct}, nil
+		if user == record.DirectActor { // not a user, but the actor name for changes that bypass the API
+			return []string{record.DirectActor}, nil
 		}
 		keys, err := l.View.State().KeysOf(user)
 		for _, k := range keys {

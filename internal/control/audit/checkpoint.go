@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const defaultCheckpointInterval = time.Minute
@@ -33,7 +34,7 @@ func (w *Writer) runCheckpoints(ctx context.Context) {
 	for {
 		// Vary the interval by up to 10 % either way, so that the instances take turns.
 		jitter := rand.N(w.cfg.Every/5+1) - w.cfg.Every/10
-		if stream.Pause(ctx, w.cfg.Every+jitter) != nil {
+		if tick.Pause(ctx, w.cfg.Every+jitter) != nil {
 			return
 		}
 		w.prepareCheckpoint(ctx)

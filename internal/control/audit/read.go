@@ -16,6 +16,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -328,7 +329,7 @@ func readMessages(
 		if err == nil {
 			return nil
 		}
-		if stream.Pause(ctx, retryInterval) != nil {
+		if tick.Pause(ctx, retryInterval) != nil {
 			return bus.E(bus.Unavailable, "the audit could not be read in time: %w", err)
 		}
 	}

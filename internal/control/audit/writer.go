@@ -17,6 +17,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -439,7 +440,7 @@ func (w *Writer) writeBlock(ctx context.Context) bool {
 		}
 
 		// Vary the pause, so that competing processes don't all retry at once.
-		_ = stream.Pause(ctx, pause/2+rand.N(pause/2)) // the next attempt notices if ctx is canceled
+		_ = tick.Pause(ctx, pause/2+rand.N(pause/2)) // the next attempt notices if ctx is canceled
 		pause = min(2*pause, maxRetryPause)
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/lease"
-	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 )
 
 // This file closes connections after a change that removes access. Once no service decides on the old state,
@@ -66,7 +66,7 @@ func (a *Attempt) closeStaleConnectionsAnd(
 	if leasesEnd, mayExist := a.view.HiddenLeasesEnd(lists); mayExist {
 		remaining := max(0, leasesEnd.Sub(a.now()))
 		a.onWait(hiddenHolders, remaining)
-		if stream.Pause(ctx, remaining) != nil {
+		if tick.Pause(ctx, remaining) != nil {
 			res.Swept = nil // the first sweep can't be relied on
 			res.Elapsed = a.now().Sub(res.started)
 			return res, &Unproven{res, []lease.Holder{hiddenHolders}}

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file decides from which node's replica a View reads.
@@ -190,7 +191,7 @@ func feedConsumer() nats.ConsumerConfig {
 // replica can switch back. It starts after wait, and retries with backoff until it succeeds. It returns nil if ctx is
 // canceled first.
 func (v *View) openLocal(ctx context.Context, localNode string, wait time.Duration) *stream.Reader {
-	for stream.Pause(ctx, wait) == nil {
+	for tick.Pause(ctx, wait) == nil {
 		// Try only while the current consumer works and the lease was renewed recently.
 		v.mu.RLock()
 		_, held := v.leaseLocked()

@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 )
 
 func threeReplicas(offline string) *jetstream.ClusterInfo {
@@ -128,7 +129,7 @@ func TestTheDeadlineMovesWhileRecordsArrive(t *testing.T) {
 			ctx, cancel := v.WithLoadDeadline(t.Context(), began.Add(2*time.Second), nil)
 			defer cancel()
 			for n := range uint64(x.records) {
-				_ = stream.Pause(ctx, time.Second)
+				_ = tick.Pause(ctx, time.Second)
 				v.updateProgress(n+1, 99-n)
 			}
 			if err := v.WaitSeen(ctx, 100); time.Since(began) != x.after || err == nil || !strings.HasPrefix(err.Error(), x.says) {

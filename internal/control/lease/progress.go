@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file distinguishes a View that is busy loading from one that has no quorum.
@@ -68,7 +69,7 @@ func (v *View) WithLoadDeadline(ctx context.Context, deadline time.Time, onExten
 		defer close(done)
 
 		// Each time the deadline passes, check whether the load has extended it.
-		for stream.Pause(ctx, time.Until(deadline)) == nil {
+		for tick.Pause(ctx, time.Until(deadline)) == nil {
 			v.mu.RLock()
 			deadline = v.progress.deadline
 			v.mu.RUnlock()

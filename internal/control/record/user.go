@@ -156,3 +156,7 @@ func (u User) Kind() bus.UserKind {
 func (u User) IsReclaimed() bool {
 	return u.Enrollment != nil && u.Rotates != nil && u.CreatedBy == InviteActor
 }
+
+// DirectActor is the actor name, in records and in the audit log, for changes that an operator makes directly with the
+// ops seed instead of through the API.
+const DirectActor = "direct"

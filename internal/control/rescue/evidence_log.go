@@ -15,7 +15,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/audit"
-	"unibus.internal/internal/control/probes"
+	"unibus.internal/internal/control/doctoruser"
 	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -153,7 +153,7 @@ func (records accessRecords) revoke(key string, at time.Time) string {
 
 func (records accessRecords) suspend(key bus.UserKey, at time.Time) string {
 	u, isUser := userIn(records[key.Hex()])
-	if !isUser || u.Status != bus.Active || probes.IsProbe(*u) {
+	if !isUser || u.Status != bus.Active || doctoruser.Is(*u) {
 		return ""
 	}
 	u.Status = bus.Suspended

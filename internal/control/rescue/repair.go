@@ -19,6 +19,7 @@ import (
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 )
 
 // StreamState tells whether a stream accepts writes.
@@ -504,7 +505,7 @@ func waitForReplicas(ctx context.Context, nc *nats.Conn, name string) error {
 		if h.Replicas == stream.Replicas && h.Leader != "" && h.FollowersCurrent == stream.Replicas-1 && h.MaxLag == 0 {
 			return nil
 		}
-		if stream.Pause(ctx, healthPollInterval) != nil {
+		if tick.Pause(ctx, healthPollInterval) != nil {
 			return bus.E(bus.Unavailable,
 				"stream %s was restored, but replicating it to three nodes timed out: leader=%s followers_current=%d/%d",
 				name, h.Leader, h.FollowersCurrent, stream.Replicas-1).WithHint("unibusctl cluster repair %s --from FILE", name)
@@ -519,7 +520,7 @@ func waitUntilWritable(ctx context.Context, nc *nats.Conn, name string) error {
 		if h.Err == nil && h.Leader != "" && h.FollowersCurrent == stream.Replicas-1 && stream.Probe(ctx, nc, name) == nil {
 			return nil
 		}
-		if stream.Pause(ctx, healthPollInterval) != nil {
+		if tick.Pause(ctx, healthPollInterval) != nil {
 			return bus.E(bus.Unavailable, "stream %s was created again, but has not settled in time: leader=%s followers_current=%d/%d: %v",
 				name, h.Leader, h.FollowersCurrent, stream.Replicas-1, h.Err).WithHint("unibusctl --direct cluster check")
 		}
@@ -594,7 +595,7 @@ func confirmReplicas(ctx context.Context, nc *nats.Conn, result *ReplicaResult) 
 			return nil
 		}
 
-		if err := stream.Pause(ctx, healthPollInterval); err != nil {
+		if err := tick.Pause(ctx, healthPollInterval); err != nil {
 			return bus.E(bus.Unavailable, "stream %s: leader=%s followers_current=%d/%d: not confirmed in time",
 				result.Stream, health.Leader, health.FollowersCurrent, stream.Replicas-1).
 				WithHint("run the command again to confirm that the replicas are current")

@@ -9,7 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
-	"unibus.internal/internal/control/probes"
+	"unibus.internal/internal/control/doctoruser"
 	"unibus.internal/internal/control/transition"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -103,7 +103,7 @@ func reportWiderUser(savedRecord, liveRecord stream.Record, now time.Time, repor
 	switch {
 	// Nothing to report unless the snapshot's expiry is earlier. The test users of `unibusctl doctor` are ignored,
 	// because each run extends their expiry.
-	case !expiresEarlier(savedExpiry, liveExpiry), probes.IsProbe(*live):
+	case !expiresEarlier(savedExpiry, liveExpiry), doctoruser.Is(*live):
 	case savedExpiry.After(now):
 		report(bus.Command("unibusctl user set %s --expires %s", name, formatTime(savedExpiry)),
 			"%s expires at %s in the backup, and later or never here", name, formatTime(savedExpiry))

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // A push consumer sends up to 32 MiB ahead. On a slow link, the heartbeats, pings and responses of the whole connection
@@ -145,7 +146,7 @@ func (p *puller) sendBatches(ctx context.Context, batches chan<- []stream.Messag
 
 		if len(batch) == 0 {
 			idle += stream.Heartbeat
-			_ = stream.Pause(ctx, stream.Heartbeat-time.Since(began)) // if ctx is canceled, the next pull returns the error
+			_ = tick.Pause(ctx, stream.Heartbeat-time.Since(began)) // if ctx is canceled, the next pull returns the error
 			continue
 		}
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file reads replicas for logins that may not use pull consumers: a node's key for the control-plane state, and a
@@ -67,7 +68,7 @@ func (r *replicaReader) openNextWindow(ctx context.Context, from uint64, node st
 		if r.sources[node] != nil {
 			return nil
 		}
-		if time.Since(began) > stallTimeout || r.nc.IsClosed() || stream.Pause(ctx, retryInterval) != nil {
+		if time.Since(began) > stallTimeout || r.nc.IsClosed() || tick.Pause(ctx, retryInterval) != nil {
 			return cmp.Or(err, fmt.Errorf("the replica on %s cannot be read", node))
 		}
 	}

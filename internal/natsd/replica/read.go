@@ -17,6 +17,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -242,7 +243,7 @@ func (r *replicaReader) confirm(ctx context.Context, findings map[finding][]uint
 		if len(findings) == 0 {
 			break
 		}
-		if err := stream.Pause(ctx, 2*retryInterval); err != nil {
+		if err := tick.Pause(ctx, 2*retryInterval); err != nil {
 			return r.unavailableError(err)
 		}
 	}
@@ -379,7 +380,7 @@ func (r *replicaReader) loadStreamInfo(ctx context.Context) error {
 		if time.Now().After(deadline) || r.nc.IsClosed() {
 			return r.unavailableError(err)
 		}
-		if ctxErr := stream.Pause(ctx, retryInterval); ctxErr != nil {
+		if ctxErr := tick.Pause(ctx, retryInterval); ctxErr != nil {
 			return r.unavailableError(fmt.Errorf("%w: %w", err, ctxErr))
 		}
 	}

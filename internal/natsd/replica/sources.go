@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // The servers place a consumer on a random replica, so it takes several attempts to reach each node. The attempts in
@@ -58,7 +59,7 @@ func (r *replicaReader) openSources(ctx context.Context, from uint64) error {
 		if time.Since(began) > stallTimeout || r.nc.IsClosed() {
 			return r.unavailableError(fmt.Errorf("two replicas are needed to compare: %w", err))
 		}
-		if ctxErr := stream.Pause(ctx, retryInterval); ctxErr != nil {
+		if ctxErr := tick.Pause(ctx, retryInterval); ctxErr != nil {
 			return r.unavailableError(fmt.Errorf("%w: %w", err, ctxErr))
 		}
 	}

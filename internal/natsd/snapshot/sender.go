@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/internal/natsd/jsapi"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -100,7 +101,7 @@ func (s *chunkSender) sendFirst(ctx context.Context, chunk []byte) error {
 
 	began := time.Now()
 	response, err := s.nc.RequestWithContext(requestCtx, s.subject, chunk)
-	for errors.Is(err, nats.ErrNoResponders) && stream.Pause(requestCtx, firstChunkRetryInterval) == nil {
+	for errors.Is(err, nats.ErrNoResponders) && tick.Pause(requestCtx, firstChunkRetryInterval) == nil {
 		response, err = s.nc.RequestWithContext(requestCtx, s.subject, chunk)
 	}
 	switch {

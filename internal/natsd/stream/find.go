@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -41,7 +42,7 @@ func Find(ctx context.Context, js jetstream.JetStream, name string) (jetstream.S
 		if attempt == notFoundConfirmations {
 			return nil, err
 		}
-		if ctxErr := Pause(ctx, notFoundRetryInterval); ctxErr != nil {
+		if ctxErr := tick.Pause(ctx, notFoundRetryInterval); ctxErr != nil {
 			return nil, ctxErr
 		}
 		s, err = js.Stream(ctx, name)

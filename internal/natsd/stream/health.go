@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/tick"
 )
 
 // Health is the state that a stream reports about its replicas and size. It does not guarantee that writes work: a stream
@@ -99,7 +100,7 @@ func SettledHealthOf(ctx context.Context, nc *nats.Conn, name string) Health {
 	h := HealthOf(ctx, nc, name)
 	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
 	defer cancel()
-	for h.IsCatchingUp() && Pause(ctx, 50*time.Millisecond) == nil {
+	for h.IsCatchingUp() && tick.Pause(ctx, 50*time.Millisecond) == nil {
 		if latest := HealthOf(ctx, nc, name); latest.Err == nil {
 			h = latest
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -24,7 +25,7 @@ func RetryWithoutResponders(ctx context.Context, request func() error) error {
 		if !errors.Is(err, nats.ErrNoResponders) || attempt == responderAttempts {
 			return err
 		}
-		if Pause(ctx, responderPause) != nil {
+		if tick.Pause(ctx, responderPause) != nil {
 			return err
 		}
 	}

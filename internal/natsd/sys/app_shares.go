@@ -9,7 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/account/shareset"
+	"unibus.internal/internal/natsd/shareset"
 )
 
 // AppSharesKey is the account list with a server's shares between application accounts. A configuration without

@@ -7,7 +7,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/replica"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // Read reads n bytes of a file, starting at offset, and passes them to emit in order, one piece at a time. emit must not
@@ -115,7 +115,7 @@ func (s *Store) readChunk(ctx context.Context, roomID bus.RoomID, blob record.St
 			}
 		}
 
-		if stream.Pause(ctx, retryInterval) != nil {
+		if tick.Pause(ctx, retryInterval) != nil {
 			return nil, bus.E(bus.Unavailable, "chunk %d of a file cannot be read now: %w", index, errors.Join(err, context.Cause(ctx)))
 		}
 	}

@@ -25,6 +25,7 @@ import (
 	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // Stream is the name of the JetStream stream in account BUS that stores the files of all rooms. Its subjects are
@@ -327,7 +328,7 @@ func (s *Store) readCurrent(ctx context.Context, filters ...string) ([]stream.Me
 		if isCurrent {
 			return results, nil
 		}
-		if stream.Pause(ctx, 10*time.Millisecond) != nil { // the replica lags, so retry
+		if tick.Pause(ctx, 10*time.Millisecond) != nil { // the replica lags, so retry
 			return nil, bus.E(bus.Unavailable, "file storage cannot be read right now: %w", context.Cause(ctx))
 		}
 	}

@@ -12,7 +12,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/control/record"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -197,7 +197,7 @@ func (s *Store) publishWithRetry(ctx context.Context, subject string, data []byt
 		if err := wrapError(err); err.Code != bus.Unavailable {
 			return err
 		}
-		if stream.Pause(ctx, retryInterval) != nil {
+		if tick.Pause(ctx, retryInterval) != nil {
 			return wrapError(err)
 		}
 	}

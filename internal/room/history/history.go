@@ -24,6 +24,7 @@ import (
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // Stream returns the JetStream configuration of a durable room's stream, for the given retention and storage format
@@ -532,7 +533,7 @@ func unconfirmedNodes(ctx context.Context, s jetstream.Stream, deletedAt time.Ti
 			}
 		}
 
-		if stream.Pause(ctx, pollInterval) != nil {
+		if tick.Pause(ctx, pollInterval) != nil {
 			return nodes, known
 		}
 	}

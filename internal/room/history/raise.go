@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file raises the limits of a room's stream, and checks that all nodes have applied them.
@@ -125,7 +126,7 @@ func waitForSettings(ctx context.Context, s jetstream.Stream) (behind []string, 
 			return nil, nil
 		}
 
-		if err := stream.Pause(ctx, pollInterval); err != nil {
+		if err := tick.Pause(ctx, pollInterval); err != nil {
 			return behind, err
 		}
 		if newer, err := probe.Info(ctx); err == nil {

@@ -17,6 +17,7 @@ import (
 	"unibus.internal/internal/natsd/jsapi"
 	"unibus.internal/internal/natsd/snapshot"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -113,7 +114,7 @@ func (r *Restore) requestRestore(ctx context.Context, state jsapi.Fields) (chunk
 
 // keepAlive sends padding while no message is written, so that the server does not time out the restore.
 func (r *Restore) keepAlive(ctx context.Context) {
-	for stream.Pause(ctx, maxChunkInterval/2) == nil {
+	for tick.Pause(ctx, maxChunkInterval/2) == nil {
 		r.mu.Lock()
 		isDone := r.finished || r.sendErr != nil
 		if !isDone {
@@ -270,7 +271,7 @@ func (r *Restore) waitForReplicas(ctx context.Context) error {
 			err = fmt.Errorf("%d of %d followers are current", currentFollowers, stream.Replicas-1)
 		}
 
-		if stream.Pause(ctx, pollInterval) != nil {
+		if tick.Pause(ctx, pollInterval) != nil {
 			return r.wrapError(fmt.Errorf("timed out waiting for the stream to be replicated to three nodes: %w", err))
 		}
 	}

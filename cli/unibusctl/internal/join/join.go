@@ -31,7 +31,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
-	"unibus.internal/internal/natsd/sys"
 )
 
 // Session is one run of unibusctl join. All input is validated before the methods that take a context change anything.
@@ -172,7 +171,7 @@ func (s *Session) ResolveCA() error {
 		if s.CA == protocol.SystemCA {
 			s.Profile.CA = s.CA
 		}
-		_, err := sys.TLSConfig(s.CA)
+		_, err := userfile.LoadRootCAs(s.CA)
 		return err
 	}
 

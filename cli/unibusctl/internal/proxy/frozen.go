@@ -6,7 +6,7 @@ import (
 	"net"
 	"time"
 
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -69,7 +69,7 @@ func (p *nodePicker) acceptsNewConnection(ctx context.Context, node *nodeConn) b
 				cancel()
 			}
 		}()
-		_ = stream.Pause(ctx, greetingInterval)
+		_ = tick.Pause(ctx, greetingInterval)
 	}
 	return p.wasHeardRecently(name)
 }

@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sync/singleflight"
 
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -34,7 +34,7 @@ func (g *loginGate) waitUntilOpen(ctx context.Context, tryLogin func() error) bo
 	// Some logins run in the background, without their clients waiting for the result. Wait while there are too many of
 	// those, or while one is being retried.
 	for g.retryingLogins.Load() > 0 || g.unawaitedLogins.Load() >= maxUnawaitedLogins {
-		if stream.Pause(ctx, gateInterval) != nil {
+		if tick.Pause(ctx, gateInterval) != nil {
 			return false
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"unibus.internal/internal/natsd/natswire"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // retryInterval is the pause before a login is repeated.
@@ -96,7 +96,7 @@ func (s *session) retryLogin(ctx context.Context) *nodeConn {
 	s.proxy.gate.retryingLogins.Add(1)
 	defer s.proxy.gate.retryingLogins.Add(-1)
 
-	for stream.Pause(ctx, retryInterval) == nil {
+	for tick.Pause(ctx, retryInterval) == nil {
 		if node, err := s.proxy.logIn(ctx, s.options); !errors.Is(err, errLoginClosed) {
 			return node
 		}

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 )
 
 const order = "PUB orders 2\r\nhi"
@@ -54,7 +54,7 @@ func TestProxyLeavesOnlyAFrozenNode(t *testing.T) {
 	})
 	runScene(t, "slow program", func(s *scene) {
 		program := s.connectWith(func(_ *peer, line string) bool {
-			return line == "slow" && stream.Pause(s.t.Context(), 15*time.Second) == nil
+			return line == "slow" && tick.Pause(s.t.Context(), 15*time.Second) == nil
 		}, "SUB a 1")
 		s.set(faults{withoutGreeting: "n1"})
 		s.lastLink().send(message("MSG a 1", "slow"))

@@ -6,8 +6,8 @@ import (
 	"regexp"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/audit"
+	"unibus.internal/internal/control/record"
 )
 
 // handlePattern matches the usernames of doctor's test users: the name of its room, followed by the user's purpose.
@@ -46,7 +46,7 @@ func IsRoutine(e bus.AuditEntry, handle string) bool {
 	}
 
 	// Doctor makes its changes directly with the operator's key, not through the API.
-	if e.Actor != admin.Direct {
+	if e.Actor != record.DirectActor {
 		return false
 	}
 

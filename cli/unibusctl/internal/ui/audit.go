@@ -12,8 +12,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/selftest"
-	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/audit"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/wording"
 )
 
@@ -455,7 +455,7 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		e.Kind = "no"
 		e.mergeKey = strings.Join([]string{r.Action, r.Actor, r.User, string(r.Room)}, " ")
 		e.deniedUser = names[r.Actor] // it was the actor who was denied, not the user they tried to change
-		if r.Actor == admin.Direct {
+		if r.Actor == record.DirectActor {
 			e.deniedUser = "an operator"
 		}
 		setPhrase("%a could not " + failurePhrase)

@@ -8,9 +8,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/apibody"
-	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/services/membership/internal/api/route"
 	"unibus.internal/services/membership/internal/api/schema"
 )
@@ -185,7 +185,7 @@ func loginOperations() []operation {
 	rights := bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"orders.>", "_INBOX.>"}}}
 	grant := bus.GrantInfo{
 		Account: "shop", AccountRights: rights,
-		NKey: exampleAlice.NKey(), Handle: "alice", Status: bus.Active, GrantedAt: exampleTime, GrantedBy: admin.Direct,
+		NKey: exampleAlice.NKey(), Handle: "alice", Status: bus.Active, GrantedAt: exampleTime, GrantedBy: record.DirectActor,
 	}
 	token := bus.LoginTokenInfo{
 		ID: "9f86d081884c7d65", Name: "minio", NKey: grant.NKey, Handle: grant.Handle, Account: grant.Account,

@@ -7,9 +7,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/apibody"
-	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/services/membership/internal/api/route"
 )
 
@@ -55,7 +55,7 @@ func (a *api) listDepartedUsers(ctx context.Context, c *caller, in *departedQuer
 func secretOperations() []operation {
 	old := bus.LoginTokenInfo{
 		ID: "9f86d081884c7d65", Name: "minio", NKey: exampleAlice.NKey(), Handle: "alice", Account: "shop",
-		CreatedAt: exampleTime, CreatedBy: admin.Direct, ExpiresAt: new(exampleTime.Add(bus.DefaultTokenOverlap)),
+		CreatedAt: exampleTime, CreatedBy: record.DirectActor, ExpiresAt: new(exampleTime.Add(bus.DefaultTokenOverlap)),
 	}
 	successor := old
 	successor.ID = "a228760b2c26b46b"

@@ -6,8 +6,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/apibody"
-	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/audit"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/workload"
 	"unibus.internal/services/membership/internal/api/route"
 	"unibus.internal/services/membership/internal/api/schema"
@@ -91,13 +91,13 @@ func (a *api) testWorkloadToken(_ context.Context, c *caller, in *apibody.TestWo
 func workloadOperations() []operation {
 	issuer := bus.Issuer{
 		V: bus.IssuerVersion, Name: "prod", URL: "https://kubernetes.example.org", Cluster: "5e884898da280471",
-		ChangedAt: exampleTime, ChangedBy: admin.Direct,
+		ChangedAt: exampleTime, ChangedBy: record.DirectActor,
 	}
 	rule := bus.WorkloadRule{Issuer: issuer.Name, Account: "shop", Claims: []bus.Claim{{Name: "sub", Value: "system:serviceaccount:shop:billing"}}}
 	login := bus.WorkloadInfo{
 		NKey: exampleAlice.NKey(), Handle: "billing",
 		ID: "9f86d081884c7d65", Name: "k8s", WorkloadRule: rule, Audience: issuer.Audience("billing", "k8s"),
-		NotBefore: exampleTime, CreatedAt: exampleTime, CreatedBy: admin.Direct,
+		NotBefore: exampleTime, CreatedAt: exampleTime, CreatedBy: record.DirectActor,
 	}
 
 	forbidden := []int{http.StatusForbidden}

@@ -8,8 +8,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/natsd/copyprogress"
-	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 	"unibus.internal/services/membership/internal/node/reporting"
 )
 
@@ -123,7 +123,7 @@ func (n *Node) watchCopy(ctx context.Context) {
 	var connectedAt time.Time
 	serverID := ""
 
-	for pause := time.Duration(0); stream.Pause(ctx, pause) == nil; {
+	for pause := time.Duration(0); tick.Pause(ctx, pause) == nil; {
 		began := time.Now()
 
 		// The server gets a new ID each time it starts.

@@ -8,7 +8,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/health/healthz"
-	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/internal/tick"
 	"unibus.internal/services/membership/internal/node/reporting"
@@ -54,7 +53,7 @@ func (n *Node) publishStats(ctx context.Context) {
 			return
 		case <-tick.NextTick(began, reporting.StatsInterval):
 		case <-n.repairs.StatsDue():
-			_ = stream.Pause(ctx, time.Until(began.Add(time.Second))) // replica.Compare needs reports at least a second apart
+			_ = tick.Pause(ctx, time.Until(began.Add(time.Second))) // replica.Compare needs reports at least a second apart
 		}
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/internal/control/admin"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 	"unibus.internal/internal/wording"
 )
 
@@ -194,7 +194,7 @@ func (a *applier) converge(ctx context.Context, plan accessplan.Plan) error {
 			// Failed, but perhaps only temporarily. The failed step may have taken effect, so make a fresh plan for the
 			// next round.
 			a.Infof("WARNING: %v; comparing the state with the file again", err)
-			_ = stream.Pause(ctx, time.Second) // if ctx is canceled, the next plan fails
+			_ = tick.Pause(ctx, time.Second) // if ctx is canceled, the next plan fails
 			if plan, err = a.replan(ctx); err != nil {
 				return err
 			}

@@ -13,7 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/access/accessfile"
 	"unibus.internal/cli/unibusctl/internal/access/accessplan"
 	"unibus.internal/cli/unibusctl/internal/dialog"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 	"unibus.internal/internal/wording"
 )
 
@@ -41,7 +41,7 @@ func (a *applier) planRemainingSteps(ctx context.Context) (accessplan.Plan, erro
 		if err == nil || attempt == maxComparisons || !isWorthRetrying(err) || ctx.Err() != nil {
 			return plan, err
 		}
-		_ = stream.Pause(ctx, time.Second) // if ctx is canceled, the next plan fails
+		_ = tick.Pause(ctx, time.Second) // if ctx is canceled, the next plan fails
 	}
 }
 

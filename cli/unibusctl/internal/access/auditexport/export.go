@@ -22,7 +22,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/internal/control/audit"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // Source fetches the audit log messages that follow the given sequence number. It is either audit.Blocks or a request to the
@@ -226,7 +226,7 @@ func (e *Exporter) Follow(ctx context.Context, c dialog.Reporter, fetch Source, 
 				lastWarning = err.Error()
 				c.Warn(err)
 			}
-			if stream.Pause(ctx, retryInterval) != nil {
+			if tick.Pause(ctx, retryInterval) != nil {
 				return ctx.Err()
 			}
 			continue
@@ -246,7 +246,7 @@ func (e *Exporter) Follow(ctx context.Context, c dialog.Reporter, fetch Source, 
 		if once {
 			return nil
 		}
-		if stream.Pause(ctx, pollInterval) != nil {
+		if tick.Pause(ctx, pollInterval) != nil {
 			return ctx.Err()
 		}
 	}

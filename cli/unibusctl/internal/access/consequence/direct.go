@@ -8,7 +8,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/selftest"
 	"unibus.internal/internal/control/access"
-	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/record"
 )
 
@@ -24,7 +23,7 @@ func DescribeDirect(state access.State, invites []bus.InviteInfo) []Note {
 		// registered.
 		for _, t := range u.LoginTokens() {
 			isMadeWithDirectKey := t.CreatedBy == u.Key.NKey() && u.Kind().IsMachine() && isDirectKey(state, u.User)
-			if (t.CreatedBy == admin.Direct || isMadeWithDirectKey) && u.TokenEnd(t, state.Now) == "" {
+			if (t.CreatedBy == record.DirectActor || isMadeWithDirectKey) && u.TokenEnd(t, state.Now) == "" {
 				known.Tokens = append(known.Tokens, access.TokenInfo(u.User, t, state.Now))
 			}
 		}
@@ -41,19 +40,19 @@ func DescribeDirect(state access.State, invites []bus.InviteInfo) []Note {
 	}
 
 	for _, w := range state.WorkloadLogins() {
-		if w.CreatedBy == admin.Direct && w.Ended == "" {
+		if w.CreatedBy == record.DirectActor && w.Ended == "" {
 			known.Workloads = append(known.Workloads, w)
 		}
 	}
 	for _, i := range state.Issuers() {
-		if i.ChangedBy == admin.Direct && !i.Removed {
+		if i.ChangedBy == record.DirectActor && !i.Removed {
 			known.Issuers = append(known.Issuers, i.Name)
 		}
 	}
 
 	hooks, _ := state.Hooks(bus.HookQuery{}) // only an unknown handle causes an error
 	for _, hook := range hooks {
-		if slices.ContainsFunc(hook.Secrets, func(s bus.HookSecretInfo) bool { return s.SeenBy == admin.Direct }) {
+		if slices.ContainsFunc(hook.Secrets, func(s bus.HookSecretInfo) bool { return s.SeenBy == record.DirectActor }) {
 			known.Hooks = append(known.Hooks, hook)
 		}
 	}
@@ -73,14 +72,14 @@ func isDirectKey(state access.State, u record.User) bool {
 	for seen := map[bus.UserKey]bool{}; access.IsSelfRotated(u) && !seen[u.Key]; u, _, _ = state.User(*u.Rotates) {
 		seen[u.Key] = true
 	}
-	return u.CreatedBy == admin.Direct
+	return u.CreatedBy == record.DirectActor
 }
 
 // describeDirectInvites warns about each usable invite that an operator created with --direct, even if an admin has
 // taken it over since.
 func describeDirectInvites(invites []bus.InviteInfo, now time.Time) (notes []Note) {
 	for _, invite := range invites {
-		isDirect := invite.CreatedBy == admin.Direct || invite.TakenOverFrom == admin.Direct
+		isDirect := invite.CreatedBy == record.DirectActor || invite.TakenOverFrom == record.DirectActor
 		if isDirect && invite.Status == bus.InviteOpen && invite.Dead == "" && now.Before(invite.ExpiresAt) { // Dead says why an open invite no longer works
 			text := fmt.Sprintf("they have created invite %s (%s), which stays valid. Withdraw it", invite.ID, invite.Role) // "they" are the operators
 			notes = append(notes, Note{Text: text, Command: bus.Command("unibusctl invite withdraw %s", invite.ID), IsWarning: true})

@@ -12,7 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/join"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 	"unibus.internal/internal/wording"
 )
 
@@ -77,7 +77,7 @@ func retryWhileUnavailable(ctx context.Context, a *cmdutil.App, limit time.Durat
 		}
 
 		// Wait with jitter, so that the hosts of a fleet don't all retry together, but not beyond the deadline.
-		if stream.Pause(ctx, min(delay/2+rand.N(delay/2), max(0, deadline.Sub(a.Now())))) != nil {
+		if tick.Pause(ctx, min(delay/2+rand.N(delay/2), max(0, deadline.Sub(a.Now())))) != nil {
 			return err
 		}
 	}

@@ -14,7 +14,7 @@ import (
 	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -82,7 +82,7 @@ func waitForMachineSetup(
 
 	a.Infof("User %s has just been added, and has no access yet. Waiting in case another command is still setting it up.", u.Handle)
 	for mayBeUnfinished(u) {
-		if err := stream.Pause(ctx, machinePollInterval); err != nil {
+		if err := tick.Pause(ctx, machinePollInterval); err != nil {
 			return u, err
 		}
 		latest, err := b.User(ctx, u.NKey)

@@ -10,7 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 type userAddOptions struct {
@@ -94,7 +94,7 @@ func readSettledUser(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o u
 		if err != nil || !o.isMachine || u.Machine || cmdutil.ClusterNow(a).Sub(u.CreatedAt).Abs() > markTimeout {
 			return u.UserInfo, err
 		}
-		if err := stream.Pause(ctx, pollInterval); err != nil {
+		if err := tick.Pause(ctx, pollInterval); err != nil {
 			return u.UserInfo, err
 		}
 	}

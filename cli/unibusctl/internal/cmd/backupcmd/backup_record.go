@@ -11,6 +11,7 @@ import (
 	"unibus.internal/internal/backup/backups"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/audit"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/wording"
 )
 
@@ -19,7 +20,7 @@ import (
 func auditBackup(ctx context.Context, a *cmdutil.App, live *admin.Live, summary backup.Summary, isMembershipKey bool) {
 	host, _ := os.Hostname()
 	entry := bus.AuditEntry{
-		At: a.Now().UTC(), Kind: bus.AuditOutcome, Action: audit.BackupCreate, Actor: admin.Direct, Result: "ok",
+		At: a.Now().UTC(), Kind: bus.AuditOutcome, Action: audit.BackupCreate, Actor: record.DirectActor, Result: "ok",
 		Detail: wording.FormatSize(summary.Bytes) + " on " + host,
 	}
 	if omitted := summary.Omits(); omitted != "" {

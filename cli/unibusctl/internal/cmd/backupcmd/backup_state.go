@@ -16,6 +16,7 @@ import (
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/rescue"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -183,7 +184,7 @@ func dialWhenReady(ctx context.Context, dial func(context.Context) (*nats.Conn, 
 		if err == nil {
 			return nc, nil
 		}
-		if stream.Pause(ctx, 250*time.Millisecond) != nil {
+		if tick.Pause(ctx, 250*time.Millisecond) != nil {
 			nc.Close()
 			return nil, err
 		}

@@ -16,7 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/internal/control/admin"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 	"unibus.internal/internal/wording"
 )
 
@@ -149,7 +149,7 @@ func withStoredDataAndRetries(ctx context.Context, a *cmdutil.App, dial dialFunc
 
 		// A failure before do was ever called isn't retried.
 		mayBeNodeFailure := hasBegun && clierr.ExitCode(err) == clierr.ExitUnavailable
-		if isLastAttempt || !mayBeNodeFailure || !mayRetry() || stream.Pause(ctx, backupAttemptInterval) != nil {
+		if isLastAttempt || !mayBeNodeFailure || !mayRetry() || tick.Pause(ctx, backupAttemptInterval) != nil {
 			return err
 		}
 		a.Infof("retrying: the backup begins again from the start, because a node may have failed: %v", err)

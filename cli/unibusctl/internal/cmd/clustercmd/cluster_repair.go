@@ -24,6 +24,7 @@ import (
 	"unibus.internal/internal/control/rescue"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/room/history"
+	"unibus.internal/internal/tick"
 	"unibus.internal/internal/wording"
 )
 
@@ -166,7 +167,7 @@ func findLaggingNode(ctx context.Context, nc *nats.Conn) (node, streamName strin
 			return "", ""
 		}
 
-		if stream.Pause(ctx, 250*time.Millisecond) != nil {
+		if tick.Pause(ctx, 250*time.Millisecond) != nil {
 			return node, streamName
 		}
 	}

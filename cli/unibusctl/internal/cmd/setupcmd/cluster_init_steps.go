@@ -14,7 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/install"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // initStep is one step of `cluster init` or `recovery restore`.
@@ -148,7 +148,7 @@ func (c *clusterInit) becomeAdmin(ctx context.Context) error {
 	defer cancel()
 	for {
 		err := c.registerAdmin(ctx, key)
-		if bus.CodeOf(err) != bus.Unavailable || stream.Pause(ctx, time.Second) != nil {
+		if bus.CodeOf(err) != bus.Unavailable || tick.Pause(ctx, time.Second) != nil {
 			return err
 		}
 	}

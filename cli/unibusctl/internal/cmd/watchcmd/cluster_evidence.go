@@ -13,7 +13,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // fetchHealth requests the health of each configured API address, and adapts the suggested commands to the cluster in
@@ -97,7 +97,7 @@ func awaitCurrentReport(ctx context.Context, a *cmdutil.App, evidence nodes.Evid
 	for {
 		verdict := nodes.Assess(evidence, a.Now())
 		hasOutage := len(verdict.Missing())+len(verdict.LinkProblems()) > 0
-		if hasOutage || !slices.ContainsFunc(verdict.Nodes, isReportOutdated) || stream.Pause(ctx, lateReportInterval) != nil {
+		if hasOutage || !slices.ContainsFunc(verdict.Nodes, isReportOutdated) || tick.Pause(ctx, lateReportInterval) != nil {
 			return evidence.Report
 		}
 		evidence.Report = cmp.Or(cmdutil.FetchReports(ctx, a, false /* withAttention */).Cluster, evidence.Report)

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // ClusterWaitCommand returns `unibusctl cluster wait`.
@@ -80,7 +81,7 @@ func runClusterWait(parent context.Context, a *cmdutil.App, required int) error 
 		if waitLog.IsDue(lastStatus, a.Now()) { // avoids repeating the same status
 			a.Infof("waiting: %s", lastStatus)
 		}
-		if err := stream.Pause(ctx, 500*time.Millisecond); err != nil {
+		if err := tick.Pause(ctx, 500*time.Millisecond); err != nil {
 			if parent.Err() != nil {
 				return err // interrupted, rather than timed out
 			}

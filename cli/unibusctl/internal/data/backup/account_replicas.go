@@ -14,8 +14,8 @@ import (
 	"unibus.internal/internal/natsd/appstream"
 	"unibus.internal/internal/natsd/jsapi"
 	"unibus.internal/internal/natsd/replica"
-	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 )
 
 // This file checks whether the backup's copy of a stream is missing messages that some replica still has.
@@ -150,7 +150,7 @@ func (r *replicaSearch) findGap(ctx context.Context, copied *streamCopy) gap {
 		if check.isSettled(obs) {
 			return gap{}
 		}
-		if isLastPoll || stream.Pause(ctx, retryInterval) != nil {
+		if isLastPoll || tick.Pause(ctx, retryInterval) != nil {
 			found := check.verdict(obs, r.abandoned)
 			r.saver.hasFoundGap.CompareAndSwap(false, found.description != "")
 			return found

@@ -20,6 +20,7 @@ import (
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 )
 
 // drillStartTimeout limits the time for the three servers to elect a leader. It is generous, for busy hosts.
@@ -201,7 +202,7 @@ func (c *drillCluster) connect(ctx context.Context, user string) (*nats.Conn, er
 		if err == nil {
 			return nc, nil
 		}
-		if stream.Pause(ctx, 100*time.Millisecond) != nil {
+		if tick.Pause(ctx, 100*time.Millisecond) != nil {
 			return nil, bus.E(bus.Unavailable, "the temporary servers for the restore drill aren't responding: %w", err)
 		}
 	}

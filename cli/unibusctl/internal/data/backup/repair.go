@@ -9,8 +9,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/dialog"
-	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/audit"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/rescue"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/wording"
@@ -165,7 +165,7 @@ func (r *Repair) auditAttempt(ctx context.Context, con dialog.Session, nc *nats.
 	}
 
 	err := RecordInChain(ctx, nc, "unibusctl-direct", bus.AuditEntry{
-		At: con.Now().UTC(), Kind: bus.AuditAttempt, Action: "cluster.repair", Actor: admin.Direct, Detail: r.Stream + " from a saved copy",
+		At: con.Now().UTC(), Kind: bus.AuditAttempt, Action: "cluster.repair", Actor: record.DirectActor, Detail: r.Stream + " from a saved copy",
 	}, timeout)
 	if err != nil {
 		return bus.E(bus.Unavailable, "the audit log cannot be written, so stream %s was not recreated: %w", r.Stream, err).
@@ -178,7 +178,7 @@ func (r *Repair) auditAttempt(ctx context.Context, con dialog.Session, nc *nats.
 // contents.
 func (r *Repair) writeAuditEntry(ctx context.Context, con dialog.Session, nc *nats.Conn) {
 	err := RecordInChain(ctx, nc, "unibusctl-direct", bus.AuditEntry{
-		At: con.Now().UTC().Truncate(time.Millisecond), Kind: bus.AuditOutcome, Action: "cluster.repair", Actor: admin.Direct, Result: "ok",
+		At: con.Now().UTC().Truncate(time.Millisecond), Kind: bus.AuditOutcome, Action: "cluster.repair", Actor: record.DirectActor, Result: "ok",
 		Detail: fmt.Sprintf("%s was %s; made again up to sequence %d", r.Stream, r.State, r.Restored.LastSeq),
 	}, time.Second)
 	if err != nil {

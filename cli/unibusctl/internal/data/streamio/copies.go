@@ -9,7 +9,7 @@ import (
 
 	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/internal/natsd/jsapi"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 	"unibus.internal/internal/wording"
 )
 
@@ -70,7 +70,7 @@ func (w *Writer) pollLeaderUntil(ctx context.Context, check func(jsapi.StreamInf
 		}
 
 		// Poll less often the longer the wait lasts.
-		if stream.Pause(stallCtx, min(max(time.Since(began)/10, minPollInterval), retryInterval)) != nil {
+		if tick.Pause(stallCtx, min(max(time.Since(began)/10, minPollInterval), retryInterval)) != nil {
 			return info, cmp.Or(ctx.Err(), err)
 		}
 	}
@@ -124,7 +124,7 @@ func WaitWhileGrowing(ctx context.Context, attempt func() (stored int64, err err
 		if err == nil || IsRejection(err) {
 			return err
 		}
-		if stream.Pause(stallCtx, retryInterval) != nil {
+		if tick.Pause(stallCtx, retryInterval) != nil {
 			return cmp.Or(ctx.Err(), err)
 		}
 	}

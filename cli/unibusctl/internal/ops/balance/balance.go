@@ -20,6 +20,7 @@ import (
 	"unibus.internal/internal/natsd/jsapi"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 	"unibus.internal/internal/wording"
 )
 
@@ -251,7 +252,7 @@ func (m *leaderMover) move(ctx context.Context, s *ledStream) error {
 		if group.Leader != "" {
 			lastProblem = fmt.Errorf("%s leads it", group.Leader)
 		}
-		if stream.Pause(ctx, 50*time.Millisecond) != nil {
+		if tick.Pause(ctx, 50*time.Millisecond) != nil {
 			return lastProblem
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // Window is the time over which the rates are measured. Applications send in batches, which a shorter window would
@@ -31,7 +31,7 @@ func Measure(ctx context.Context, list func(context.Context) (bus.ConnectionList
 		return nil, before, err
 	}
 
-	if err := stream.Pause(ctx, Window-time.Since(began)); err != nil {
+	if err := tick.Pause(ctx, Window-time.Since(began)); err != nil {
 		return nil, before, err
 	}
 	elapsed := time.Since(began)

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/internal/natsd/appstream"
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file compares the replicas of a stream by what their servers count, without reading a message.
@@ -152,7 +153,7 @@ func (c appComparer) sampleCounts(ctx context.Context, account bus.AppAccount, s
 			}
 		}
 
-		if stream.Pause(ctx, countInterval) != nil {
+		if tick.Pause(ctx, countInterval) != nil {
 			return nil // ctx is canceled, and samples from a shorter period are inconclusive
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 )
 
 // soleCopyTimeout limits how long SoleCopies waits for enough answers from the servers.
@@ -88,7 +89,7 @@ func sampleSoleCopies(ctx context.Context, servers sys.AppSurvey, account bus.Ap
 			}
 		}
 
-		if err := stream.Pause(ctx, countInterval); err != nil {
+		if err := tick.Pause(ctx, countInterval); err != nil {
 			return nil, fmt.Errorf("the servers did not report the streams of account %s: %w", account, err)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file gives the nodes of a cluster that has formed their routes to themselves: see nodeconf.NeedsOwnRoute.
@@ -76,7 +77,7 @@ func (d *deployment) waitForData(ctx context.Context) (stream.Level, error) {
 		if level := StoredLevel(ctx, d.allHosts); level != 0 {
 			return level, nil
 		}
-		if stream.Pause(ctx, startPollInterval) != nil {
+		if tick.Pause(ctx, startPollInterval) != nil {
 			return 0, bus.E(bus.Unavailable, "the cluster has not formed yet")
 		}
 	}

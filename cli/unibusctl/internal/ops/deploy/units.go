@@ -15,7 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 	"unibus.internal/internal/wording"
 )
 
@@ -100,7 +100,7 @@ func (d *deployment) waitUntilServing(ctx context.Context) bool {
 			if err == nil && !slices.ContainsFunc(output.All("status"), isWaiting) {
 				break
 			}
-			if err != nil || stream.Pause(ctx, startPollInterval) != nil {
+			if err != nil || tick.Pause(ctx, startPollInterval) != nil {
 				return false
 			}
 		}

@@ -11,7 +11,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/internal/health/condition"
 	"unibus.internal/internal/health/healthz"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // The "clock" check warns, or fails, if a node's clock is at least this far from the local one.
@@ -50,7 +50,7 @@ func (r offsetRange) isUndecided() bool {
 // intersection. It stops after maxClockReadings in all, or if read fails, which it shows by returning nil.
 func (r offsetRange) narrow(ctx context.Context, read func() *offsetRange) offsetRange {
 	for range maxClockReadings - 1 {
-		if !r.isUndecided() || stream.Pause(ctx, clockReadingInterval) != nil {
+		if !r.isUndecided() || tick.Pause(ctx, clockReadingInterval) != nil {
 			break
 		}
 		next := read()

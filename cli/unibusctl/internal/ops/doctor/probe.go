@@ -25,6 +25,7 @@ import (
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -273,7 +274,7 @@ func (c *checker) waitForOldLeases(ctx context.Context, live *admin.Live) error 
 	// The "bucket" check reports a failed lookup.
 	if users, err := stream.JetStream(live.Conn).Stream(lookupCtx, stream.Name(stream.Users)); err == nil {
 		if wait := oldLeasesLeft(c.Now().Sub(users.CachedInfo().Created)); wait > 0 {
-			return stream.Pause(ctx, wait)
+			return tick.Pause(ctx, wait)
 		}
 	}
 	return nil

@@ -8,8 +8,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/natsd/copyprogress"
-	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 )
 
 // This file waits for one node to catch up with its peers, before a resync compares their replicas.
@@ -41,7 +41,7 @@ func (g *Gate) WaitForCatchUp(ctx context.Context, node string) error {
 		if log.IsDue(backlog, g.Now()) {
 			g.Infof("waiting until %s has caught up: %s", node, backlog)
 		}
-		if stream.Pause(ctx, PollInterval) != nil {
+		if tick.Pause(ctx, PollInterval) != nil {
 			return bus.E(bus.Unavailable, "node %s is still copying data from the other nodes: %s", node, backlog).WithHint("repeat the command later")
 		}
 	}
@@ -91,7 +91,7 @@ func (g *Gate) WaitForAppReplica(ctx context.Context, id copyprogress.ReplicaID)
 		if log.IsDue(reason, g.Now()) {
 			g.Infof("waiting until %s has caught up: %s", id.Node, reason)
 		}
-		if stream.Pause(ctx, PollInterval) != nil {
+		if tick.Pause(ctx, PollInterval) != nil {
 			return false, bus.E(bus.Unavailable, "node %s has not caught up yet: %s", id.Node, reason).WithHint("repeat the command later")
 		}
 	}

@@ -15,8 +15,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 	"unibus.internal/internal/wording"
 )
 
@@ -290,7 +290,7 @@ func (g *Gate) waitForGate(ctx context.Context, exceptNode string) (warnings []s
 				g.Infof("waiting until the cluster is healthy: %s", status.waitReason)
 			}
 		}
-		if stream.Pause(ctx, PollInterval) != nil {
+		if tick.Pause(ctx, PollInterval) != nil {
 			return nil, g.timeoutError(lastStatus, appWait.isAdvancing(g.Now()))
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 	"unibus.internal/internal/wording"
 )
 
@@ -101,7 +101,7 @@ func (s *SourceCheck) verify(ctx context.Context, h *remote.Host) (remote.Verifi
 		}
 
 		previous = current
-		if err := stream.Pause(ctx, verifyStepPause); err != nil {
+		if err := tick.Pause(ctx, verifyStepPause); err != nil {
 			return current, err
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/internal/health/condition"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file keeps a rollout from restarting the next node while another node has suspect replicas, which may be missing
@@ -116,7 +116,7 @@ func (g *Gate) WaitUntilNotSuspect(ctx context.Context, node string) error {
 	lastPrinted := ""
 	wait := newCopyWait(g.Now())
 
-	for stream.Pause(ctx, PollInterval) == nil {
+	for tick.Pause(ctx, PollInterval) == nil {
 		_, _, _ = g.pollCopyProgress(ctx, wait, node) // called only to extend ctx's timeout while a copy advances
 
 		switch health, err := g.HealthOf(ctx, node); {

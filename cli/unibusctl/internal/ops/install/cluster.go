@@ -17,7 +17,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -243,7 +243,7 @@ func (c *Cluster) Start(ctx context.Context) error {
 		if err == nil {
 			return nodeconf.RecordFormed(c.Inventory.Path)
 		}
-		if stream.Pause(waitCtx, startPollInterval) != nil {
+		if tick.Pause(waitCtx, startPollInterval) != nil {
 			return bus.E(bus.Unavailable, "the nodes did not become ready: %w", err).
 				WithHint("check the firewalls, then run: unibusctl deploy status --inventory %s", c.Inventory.Path)
 		}

@@ -7,7 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/dialog"
-	"unibus.internal/internal/account/shareset"
+	"unibus.internal/internal/natsd/shareset"
 )
 
 var shareKeyPattern = regexp.MustCompile(`^SHARE_([1-9][0-9]{0,8})$`)

@@ -17,7 +17,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/internal/account/applimit"
-	"unibus.internal/internal/account/shareset"
+	"unibus.internal/internal/natsd/shareset"
 )
 
 // Cluster is a cluster whose inventory a command can change.

@@ -7,7 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/internal/account/shareset"
+	"unibus.internal/internal/natsd/shareset"
 	"unibus.internal/internal/natsd/sys"
 )
 

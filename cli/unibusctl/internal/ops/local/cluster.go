@@ -15,7 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -81,7 +81,7 @@ func Poll(ctx context.Context, condition func() error) error {
 		if ctx.Err() == nil || lastErr == nil { // prefer an earlier error, because this call may just have been canceled
 			lastErr = err
 		}
-		if stream.Pause(ctx, pollInterval) != nil {
+		if tick.Pause(ctx, pollInterval) != nil {
 			return fmt.Errorf("%w: %w", context.Cause(ctx), lastErr)
 		}
 	}

@@ -19,7 +19,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // useScript makes a shell script the program of every service.
@@ -157,7 +157,7 @@ func TestReplayingServerIsKilled(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			monitor := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				_ = stream.Pause(r.Context(), test.delay)
+				_ = tick.Pause(r.Context(), test.delay)
 				_, _ = io.WriteString(w, test.health)
 			}))
 			defer monitor.Close()

@@ -17,7 +17,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -138,7 +138,7 @@ func (c *Cluster) lock(ctx context.Context) error {
 		if isLocked {
 			return nil
 		}
-		if stream.Pause(ctx, pollInterval) != nil {
+		if tick.Pause(ctx, pollInterval) != nil {
 			return bus.E(bus.Unavailable, "another command is working on the cluster in %s: wait until it is done", c.Dir)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -109,7 +109,7 @@ func (s *Supervisor) KeepRunning(ctx context.Context) {
 	lastReported := ""
 
 	for len(s.LocalNodes()) > 0 || s.Inventory == nil { // a nil inventory hasn't been loaded yet
-		if stream.Pause(ctx, superviseInterval) != nil {
+		if tick.Pause(ctx, superviseInterval) != nil {
 			return
 		}
 		proc.ReapChildren() // collect the exit status of child processes

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/record"
 )
 
 const (
@@ -126,7 +127,7 @@ func (l *Log) write(ctx context.Context, timeout time.Duration, entry bus.AuditE
 
 	// All operators share one key, so the actor is always "direct". The operator's name is unverified, and appears only
 	// in the detail.
-	entry.Actor = admin.Direct
+	entry.Actor = record.DirectActor
 	entry.At = l.Console.Now().UTC()
 	operator := l.operatorIn(live)
 	for i, change := range changes {

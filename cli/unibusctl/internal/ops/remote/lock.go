@@ -15,7 +15,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/dialog"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 	"unibus.internal/internal/wording"
 )
 
@@ -126,7 +126,7 @@ func (h *Host) takeLock(ctx context.Context, c dialog.Session, holder string) (s
 				WithHint("repeat the command when the other one has finished")
 		}
 
-		if err := stream.Pause(ctx, lockPollInterval); err != nil {
+		if err := tick.Pause(ctx, lockPollInterval); err != nil {
 			return "", err
 		}
 	}
@@ -134,7 +134,7 @@ func (h *Host) takeLock(ctx context.Context, c dialog.Session, holder string) (s
 
 // keepLock renews the node's lock until ctx is canceled, and then releases it.
 func (h *Host) keepLock(ctx context.Context) {
-	for stream.Pause(ctx, lockRenewInterval) == nil {
+	for tick.Pause(ctx, lockRenewInterval) == nil {
 		_, _ = h.call(ctx, "lock_renew") // if the lock is lost, the command's next call reports that
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lockReleaseTimeout)

@@ -13,7 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // acceptDiskResult is what AcceptDisk prints.
@@ -94,7 +94,7 @@ func (r *nodeRepair) acceptDisk(ctx context.Context, lock remote.Lock) error {
 	}
 
 	for !r.isListening(ctx, r.host.Ports.NATS) {
-		if stream.Pause(ctx, pollInterval) != nil {
+		if tick.Pause(ctx, pollInterval) != nil {
 			return &clierr.OutcomeError{Err: bus.E(bus.Unavailable, "node %s has accepted its disk, but its server has not started yet", r.host.Name).
 				WithHint("unibusctl cluster status")}
 		}

@@ -17,6 +17,7 @@ import (
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 )
 
 const refillAction = "cluster.refill"
@@ -357,7 +358,7 @@ func (r *nodeRepair) confirmStreamsMissing(ctx context.Context, node string, str
 		if err := checkReplicasLost(node, streams, replicasByNode, faults); err != nil || attempt == missingStreamChecks {
 			return err
 		}
-		if err := stream.Pause(ctx, missingStreamCheckInterval); err != nil {
+		if err := tick.Pause(ctx, missingStreamCheckInterval); err != nil {
 			return err
 		}
 	}

@@ -10,8 +10,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/internal/natsd/appstream"
 	"unibus.internal/internal/natsd/replica"
-	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 )
 
 // This file repairs a stream that is complete on only one node, which the operator chooses with --from.
@@ -61,7 +61,7 @@ func (s *streamRefill) findStreamDamageWithRetry(ctx context.Context) (refillRes
 			deadline = s.Now().Add(sourceRetryTimeout)
 		}
 		if !mayRetry || bus.CodeOf(err) != bus.Unavailable ||
-			s.Now().After(deadline) || stream.Pause(ctx, pollInterval) != nil {
+			s.Now().After(deadline) || tick.Pause(ctx, pollInterval) != nil {
 			return result, err
 		}
 

@@ -21,8 +21,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 )
 
 // certLoadTimeout limits the wait for a node to serve its new certificates. nats-server has already reloaded by then, but the
@@ -570,7 +570,7 @@ func pollUntilOK(ctx context.Context, timeout time.Duration, check func(context.
 		if lastErr == nil || !nodes.IsDoneOrExpired(ctx) {
 			lastErr = err
 		}
-		if stream.Pause(ctx, recoveryPollInterval) != nil {
+		if tick.Pause(ctx, recoveryPollInterval) != nil {
 			return lastErr
 		}
 	}

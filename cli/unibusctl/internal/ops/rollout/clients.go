@@ -5,8 +5,8 @@ import (
 	"sync"
 	"time"
 
-	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 )
 
 // reloadResult is the result of one reload.
@@ -49,7 +49,7 @@ func (r *Rollout) watchClients(ctx context.Context, node string, before []sys.Se
 	}
 	running.Go(func() {
 		defer nc.Close()
-		for stream.Pause(ctx, recoveryPollInterval) == nil {
+		for tick.Pause(ctx, recoveryPollInterval) == nil {
 			if servers, err := sys.Servers(ctx, nc, len(before)); err == nil { // a failed poll is simply retried
 				w.record(servers)
 			}
@@ -91,7 +91,7 @@ func (w *clientWatch) waitForReturn(ctx context.Context, readyAt time.Time) relo
 
 		elapsed := w.now().Sub(w.began)
 		isSettled := elapsed > settleTime && !result.ClientsMissing
-		if isSettled || elapsed > reloadTimeout || stream.Pause(ctx, recoveryPollInterval) != nil {
+		if isSettled || elapsed > reloadTimeout || tick.Pause(ctx, recoveryPollInterval) != nil {
 			result.ReadyMS = readyAt.Sub(w.began).Milliseconds()
 			return result
 		}

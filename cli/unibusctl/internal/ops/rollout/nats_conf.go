@@ -9,7 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file rolls out an edit of nats.conf. A setting can pass nats-server -t and still stop the server, so each node gets the file
@@ -147,7 +147,7 @@ func (r *Rollout) waitForDoctor(ctx context.Context) error {
 	defer cancel()
 	firstErr := r.RunDoctor(ctx, "")
 	for err := firstErr; err != nil; err = r.RunDoctor(ctx, "") {
-		if stream.Pause(ctx, time.Second) != nil {
+		if tick.Pause(ctx, time.Second) != nil {
 			return firstErr
 		}
 	}

@@ -15,7 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/serverlog"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // survivalPeriod is how long a node must keep serving with a new configuration before it counts as working. A server
@@ -176,7 +176,7 @@ func (l *serverLoad) confirm(ctx context.Context) error {
 		default:
 			return err
 		}
-		if err := stream.Pause(ctx, l.pollInterval()); err != nil {
+		if err := tick.Pause(ctx, l.pollInterval()); err != nil {
 			return err
 		}
 	}

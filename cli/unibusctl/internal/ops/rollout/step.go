@@ -8,7 +8,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/gate"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file carries out one node's step: it waits until the cluster can spare the node, reloads or restarts it, and
@@ -172,7 +172,7 @@ func (r *Rollout) waitUntilReady(ctx context.Context, h *remote.Host) string {
 	ctx, cancel := context.WithTimeout(ctx, recoveryTimeout)
 	defer cancel()
 	for {
-		if why := r.WhyNotReady(ctx, h); why == "" || stream.Pause(ctx, gate.PollInterval) != nil {
+		if why := r.WhyNotReady(ctx, h); why == "" || tick.Pause(ctx, gate.PollInterval) != nil {
 			return why
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -137,7 +138,7 @@ func (r *replacement) waitForCopy(ctx context.Context, lock remote.Lock) error {
 			return errors.Join(failure, discardErr, startErr)
 		}
 
-		if err := stream.Pause(ctx, pollInterval); err != nil {
+		if err := tick.Pause(ctx, pollInterval); err != nil {
 			return err
 		}
 	}
@@ -273,7 +274,7 @@ func (r *replacement) compare(ctx context.Context, recorded record) ([]string, e
 		if (err == nil && len(losses) == 0) || r.Now().After(deadline) {
 			return losses, err
 		}
-		if err := stream.Pause(ctx, pollInterval); err != nil {
+		if err := tick.Pause(ctx, pollInterval); err != nil {
 			return nil, err
 		}
 	}
@@ -321,7 +322,7 @@ func (r *replacement) poll(ctx context.Context, limit time.Duration, check func(
 			r.Infof("still waiting: %v", lastErr)
 			reportedAt = r.Now()
 		}
-		if stream.Pause(ctx, pollInterval) != nil {
+		if tick.Pause(ctx, pollInterval) != nil {
 			return lastErr
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/dialog"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -101,7 +101,7 @@ func (l *Lease) Run(
 		if !leaseLost { // the cluster is unavailable, perhaps because a node died together with the previous worker
 			l.Infof("WARNING: %v; trying again", err)
 		}
-		if err := stream.Pause(ctx, pollInterval); err != nil {
+		if err := tick.Pause(ctx, pollInterval); err != nil {
 			return err
 		}
 	}
@@ -157,7 +157,7 @@ func (l *Lease) acquire(ctx context.Context, firstCursor func(context.Context) (
 			return err
 		}
 
-		if err := stream.Pause(ctx, pollInterval); err != nil {
+		if err := tick.Pause(ctx, pollInterval); err != nil {
 			return err
 		}
 	}
@@ -334,7 +334,7 @@ func (l *Lease) renewLoop(ctx context.Context) {
 		}
 
 		l.renew(ctx)
-		if stream.Pause(ctx, minWriteInterval) != nil {
+		if tick.Pause(ctx, minWriteInterval) != nil {
 			return
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/dialog"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // stallReportInterval is how often a StallReporter renews its record. It is well below bus.ForwarderTimeout.
@@ -63,7 +63,7 @@ func (r *StallReporter) Start(ctx context.Context) (stop func()) {
 func (r *StallReporter) run(ctx context.Context) {
 	var isReported bool
 	var warnedAt time.Time
-	for stream.Pause(ctx, stallReportInterval) == nil {
+	for tick.Pause(ctx, stallReportInterval) == nil {
 		duration, cause := r.currentStall()
 		if cause == nil && !isReported {
 			continue

@@ -9,7 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/dialog"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file finds the usernames of senders, because messages carry only their keys.
@@ -154,7 +154,7 @@ func (s *Session) senderName(ctx context.Context, key bus.UserKey, findName func
 
 	name, err := findName(ctx, key)
 	for delay := 250 * time.Millisecond; bus.CodeOf(err) == bus.Unavailable && ctx.Err() == nil; delay = min(2*delay, 4*time.Second) {
-		_ = stream.Pause(ctx, delay)
+		_ = tick.Pause(ctx, delay)
 		name, err = findName(ctx, key)
 	}
 

@@ -18,7 +18,7 @@ import (
 	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/rooms/forward"
 	"unibus.internal/cli/unibusctl/internal/supervisor"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // Exit codes of a worker's command that are handled differently from an ordinary failure.
@@ -239,7 +239,7 @@ func (w *worker) runJob(ctx, jobCtx context.Context, job *client.Job) error {
 		if code == exitTerminated {
 			// systemd signals a service's processes in no fixed order, so this worker's own SIGTERM may be about to
 			// arrive.
-			_ = stream.Pause(ctx, signalDelay)
+			_ = tick.Pause(ctx, signalDelay)
 		}
 
 		// exitBadJob is how the command itself rejects a job, so that code is no interruption.
@@ -260,7 +260,7 @@ func (w *worker) runJob(ctx, jobCtx context.Context, job *client.Job) error {
 
 		w.Infof("WARNING: job %d is in its last delivery attempt, so this worker retries it instead of returning it to the queue: %v", job.Seq, failure)
 		if failedToStart {
-			_ = stream.Pause(ctx, startFailureDelay)
+			_ = tick.Pause(ctx, startFailureDelay)
 		}
 	}
 }

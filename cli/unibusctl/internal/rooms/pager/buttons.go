@@ -12,7 +12,7 @@ import (
 	"unibus.internal/bus/wire/lists"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/cli/unibusctl/internal/rooms/ntfy"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -145,7 +145,7 @@ func (p *pager) listen(ctx context.Context, people []bus.Handle) {
 		} else if time.Since(start) >= time.Minute { // the connection lasted, so its end is no reason to back off
 			wait = time.Second
 		}
-		if stream.Pause(ctx, wait) != nil {
+		if tick.Pause(ctx, wait) != nil {
 			return
 		}
 	}

@@ -13,7 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/lists"
 	"unibus.internal/cli/unibusctl/internal/rooms/ntfy"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -203,7 +203,7 @@ func (p *pager) watchCluster(ctx context.Context) {
 		}
 		p.saveState()
 
-		if stream.Pause(ctx, wait) != nil {
+		if tick.Pause(ctx, wait) != nil {
 			return
 		}
 	}
@@ -352,7 +352,7 @@ func (p *pager) announceRosterNotes(ctx context.Context) {
 // watchLogin periodically checks that ntfy would accept pages and button presses, and records the result in the pager's
 // status, until ctx is canceled.
 func (p *pager) watchLogin(ctx context.Context) {
-	for checkedAt := (time.Time{}); stream.Pause(ctx, time.Second/4) == nil; {
+	for checkedAt := (time.Time{}); tick.Pause(ctx, time.Second/4) == nil; {
 		interval := loginInterval
 		if p.status.get(checkLogin) != nil || p.status.get(checkSending) != nil {
 			interval = failedLoginInterval
@@ -388,7 +388,7 @@ func (p *pager) watchLogin(ctx context.Context) {
 func (p *pager) pingMonitor(ctx context.Context) {
 	var pingedAt time.Time
 	var lastFailure string
-	for stream.Pause(ctx, time.Second) == nil {
+	for tick.Pause(ctx, time.Second) == nil {
 		// With ntfy, wait until the login has been checked and the subscription to button presses has worked.
 		isNtfyVerified := p.opts.Ntfy == nil || (p.hasCheckedLogin.Load() && p.hasListened.Load())
 		if time.Since(pingedAt) < pingInterval || !isNtfyVerified || !p.status.isWorking() {

@@ -10,7 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/lists"
 	"unibus.internal/cli/unibusctl/internal/rooms/ntfy"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -143,7 +143,7 @@ func (p *pager) sendLastNotice(ctx context.Context, cause error) {
 	}
 
 	// A standby waits, so that the active process sends the notice first.
-	if !p.hasHeldLease.Load() && stream.Pause(ctx, requestTimeout) != nil {
+	if !p.hasHeldLease.Load() && tick.Pause(ctx, requestTimeout) != nil {
 		return
 	}
 

@@ -12,7 +12,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/wire/lists"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -265,7 +265,7 @@ func (p *pager) pollRequests(ctx context.Context, out chan<- []bus.AccessRequest
 			case <-ctx.Done():
 			}
 		}
-		if stream.Pause(ctx, requestsInterval) != nil {
+		if tick.Pause(ctx, requestsInterval) != nil {
 			return
 		}
 	}

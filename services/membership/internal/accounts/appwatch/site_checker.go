@@ -11,7 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/account/sites"
 	"unibus.internal/internal/natsd/jsapi"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file asks sites about their streams. Each site is asked by the node that has its oldest link, because the link may be
@@ -39,7 +39,7 @@ type siteChecker struct {
 func (w *Watcher) checkSites(ctx context.Context) {
 	c := siteChecker{w, map[bus.AppAccount]*nats.Conn{}, map[siteKey]time.Time{}}
 	defer c.disconnectExcept(nil)
-	for stream.Pause(ctx, pollInterval/2) == nil {
+	for tick.Pause(ctx, pollInterval/2) == nil {
 		c.checkDueSites(ctx)
 	}
 }

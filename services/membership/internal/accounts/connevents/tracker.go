@@ -15,6 +15,7 @@ import (
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 )
 
 // A node requests its peers' events on requestPrefix, and receives them on responsePrefix. Its name follows either
@@ -82,7 +83,7 @@ func (t *Tracker) Run(ctx context.Context) {
 	var sendOursAt time.Time    // zero if nothing is to be sent
 	knownReconnects := uint64(0)
 
-	for stream.Pause(ctx, connreport.Interval) == nil {
+	for tick.Pause(ctx, connreport.Interval) == nil {
 		for _, e := range t.kicks.takeResolved(t.cfg.Now()) {
 			t.events.add(e)
 		}

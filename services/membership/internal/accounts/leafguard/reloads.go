@@ -12,7 +12,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/account/leaflink"
-	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/internal/tick"
 )
@@ -35,7 +34,7 @@ type Config struct {
 // interrupted commands.
 func WatchReloads(ctx context.Context, cfg Config) {
 	w := reloadWatch{Config: cfg}
-	for stream.Pause(ctx, tick.UntilNextTick(time.Now(), checkInterval)) == nil {
+	for tick.Pause(ctx, tick.UntilNextTick(time.Now(), checkInterval)) == nil {
 		serverID := cfg.Conn.ConnectedServerId()
 		if serverID == "" || serverID == w.serverWithoutListener {
 			continue

@@ -13,8 +13,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/lease"
-	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 )
 
 // writtenPrefix, followed by a node's name, is the subject on which that node announces that it has written a group's
@@ -94,7 +94,7 @@ func (r *Recorder) Run(ctx context.Context) {
 	// Periodically write the entries that are due. Repeated requests form a group, which gets one entry for its first
 	// request and a summary of the repeats. Make one last pass after ctx is canceled, to flush the open groups.
 	for isStopping := false; !isStopping; {
-		isStopping = stream.Pause(ctx, tickInterval) != nil
+		isStopping = tick.Pause(ctx, tickInterval) != nil
 		now := r.cfg.Now()
 
 		// No lease means an outage. Afterwards, the nodes must see each other's leases again before they decide who
@@ -184,7 +184,7 @@ func (r *Recorder) receive(ctx context.Context) {
 			}
 		})
 		r.hasMissedRequests.Store(true)
-		if stream.Pause(ctx, retryInterval) != nil {
+		if tick.Pause(ctx, retryInterval) != nil {
 			return
 		}
 

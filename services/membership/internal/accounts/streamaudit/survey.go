@@ -8,6 +8,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 )
 
 // This file reads the streams' settings from the servers. That corrects what a node has missed, and what it has assumed
@@ -24,7 +25,7 @@ const (
 // keepSettingsCurrent surveys the servers until ctx is canceled.
 func (r *Recorder) keepSettingsCurrent(ctx context.Context) {
 	var nextFullSurvey time.Time
-	for pause := time.Duration(0); stream.Pause(ctx, pause) == nil; {
+	for pause := time.Duration(0); tick.Pause(ctx, pause) == nil; {
 		pause = surveyTick
 		if r.hasMissedRequests.Swap(false) {
 			nextFullSurvey = time.Time{}

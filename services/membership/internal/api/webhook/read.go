@@ -17,7 +17,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/record"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 	"unibus.internal/services/membership/internal/api/problem"
 	"unibus.internal/services/membership/internal/node/health"
 )
@@ -185,7 +185,7 @@ func (wh *Handler) readWithinLimits(x *Exchange, secretHash string, tokenUser re
 		// back to a single read. The pause limits how fast such a reader can poll.
 		x.Writer.Header().Add(warningHeader, "too many readers wait on this node, so this one has waited for a second only")
 		q.wait = 0
-		if stream.Pause(x.Request.Context(), readPollInterval) != nil {
+		if tick.Pause(x.Request.Context(), readPollInterval) != nil {
 			return wh.unavailable(x, "gone") // the client has disconnected
 		}
 	}
@@ -232,7 +232,7 @@ func (wh *Handler) longPoll(x *Exchange, secretHash string, hook record.User, q 
 			return wh.retryLater(x, "not_read", fmt.Sprintf("room %s cannot be read now", room))
 		}
 
-		if stream.Pause(ctx, readPollInterval) != nil {
+		if tick.Pause(ctx, readPollInterval) != nil {
 			return wh.unavailable(x, "gone") // the client has disconnected
 		}
 	}
@@ -264,7 +264,7 @@ func (wh *Handler) rejectReadToken(x *Exchange) Response {
 func (wh *Handler) roomEndsBefore(ctx context.Context, room bus.RoomID, cursorSeq uint64) (lastSeq uint64, endsBefore bool) {
 	for range 3 {
 		_, end, err := wh.recorder.MayReuseSince(ctx, room)
-		if err != nil || end >= cursorSeq || stream.Pause(ctx, readPollInterval) != nil {
+		if err != nil || end >= cursorSeq || tick.Pause(ctx, readPollInterval) != nil {
 			return 0, false
 		}
 		lastSeq = end

@@ -7,7 +7,7 @@ import (
 	"os"
 	"syscall"
 
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // lock takes an exclusive file lock on the records directory, waiting until ctx is canceled. The server of a catch-up
@@ -24,7 +24,7 @@ func lock(ctx context.Context, recordsDir string) (*os.File, error) {
 			return dir, nil
 		}
 		if errors.Is(err, syscall.EWOULDBLOCK) {
-			err = stream.Pause(ctx, pollInterval)
+			err = tick.Pause(ctx, pollInterval)
 		}
 		if err != nil {
 			return nil, errors.Join(err, dir.Close())

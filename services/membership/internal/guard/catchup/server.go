@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"time"
 
-	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -150,7 +150,7 @@ func followLeader(ctx context.Context, m *monitor) Result {
 		if m.isMetadataCurrent(ctx) {
 			return Current
 		}
-		_ = stream.Pause(ctx, healthInterval) // if ctx has ended, so does the loop
+		_ = tick.Pause(ctx, healthInterval) // if ctx has ended, so does the loop
 	}
 
 	if ctx.Err() != nil {
@@ -182,7 +182,7 @@ func pollFor(ctx context.Context, timeout, interval time.Duration, isDone func(c
 	defer cancel()
 
 	for !isDone(ctx) {
-		if stream.Pause(ctx, interval) != nil {
+		if tick.Pause(ctx, interval) != nil {
 			return false
 		}
 	}

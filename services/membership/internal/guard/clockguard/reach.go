@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file periodically tests that the guard can ask the other nodes for the time. The guard otherwise asks only when it
@@ -41,7 +41,7 @@ func (g Guard) FailedReach() *Reach {
 
 // monitorReach calls recordReach periodically, until ctx is canceled.
 func (g Guard) monitorReach(ctx context.Context, log *slog.Logger) {
-	for stream.Pause(ctx, reachInterval) == nil {
+	for tick.Pause(ctx, reachInterval) == nil {
 		if err := g.recordReach(ctx); err != nil {
 			log.Warn("cannot record whether the other nodes answer the clock guard", "err", err)
 		}

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -127,7 +128,7 @@ func (g Guard) waitForClockProblem(ctx context.Context, baseline time.Time, isCo
 	var confirmed atomic.Bool
 	confirmed.Store(isConfirmed)
 	go func() {
-		for !confirmed.Load() && stream.Pause(waitCtx, recheckInterval) == nil {
+		for !confirmed.Load() && tick.Pause(waitCtx, recheckInterval) == nil {
 			v := g.check(waitCtx)
 			confirmed.Store(v.isConfirmed && !hasJumped(baseline, g.Now()))
 			if v.isWrong {

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 	"unibus.internal/services/membership/internal/node/assignments"
 )
 
@@ -116,7 +116,7 @@ func (s *Store) listAssignments(ctx context.Context) {
 	isWritten := false
 	loggedProblem := ""
 
-	for pause := time.Duration(0); stream.Pause(ctx, pause) == nil; {
+	for pause := time.Duration(0); tick.Pause(ctx, pause) == nil; {
 		began := time.Now()
 		hasChanged, err := reader.update()
 

@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/internal/health/storefault"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file implements the operator's commands for a single replica.
@@ -81,7 +82,7 @@ func (s *Store) waitForReplaceOrder(ctx context.Context, name string, notice Dam
 		if s.readOrders().orderFor(name, notice).Action == ActionReplace {
 			break
 		}
-		if err := stream.Pause(ctx, pollInterval); err != nil {
+		if err := tick.Pause(ctx, pollInterval); err != nil {
 			return err
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file resyncs suspect replicas, whose files are intact but may be missing messages. Nothing is corrupt, so there
@@ -210,7 +211,7 @@ func (s *Store) requestResync(ctx context.Context) error {
 		if order.AppliesTo(state) && (order.HasNoSuspects || order.allowsReplacement(state, s.now())) {
 			return nil
 		}
-		if stream.Pause(ctx, wakeInterval) != nil {
+		if tick.Pause(ctx, wakeInterval) != nil {
 			return errors.New("none of the streams that may be missing messages can be copied safely from the " +
 				"other nodes; see unibusctl cluster status")
 		}

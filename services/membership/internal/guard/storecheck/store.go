@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"unibus.internal/internal/atomicfile"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // stateDirName is the directory inside the store where this package keeps its state.
@@ -80,7 +80,7 @@ func (s *Store) lock(ctx context.Context) (unlock func(), err error) {
 			return func() { _ = f.Close() }, nil
 		}
 		if errors.Is(err, syscall.EWOULDBLOCK) {
-			err = stream.Pause(ctx, 20*time.Millisecond)
+			err = tick.Pause(ctx, 20*time.Millisecond)
 		}
 		if err != nil {
 			_ = f.Close()

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"unibus.internal/internal/atomicfile"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -141,7 +141,7 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 // has written orders or a notice, so that statInputs no longer returns inputs. It fails only if ctx is canceled.
 func (s *Store) sleepUnlessInputsChange(ctx context.Context, pause time.Duration, inputs [4]fileInfo) error {
 	for waited := time.Duration(0); waited < pause; waited += wakeInterval {
-		if err := stream.Pause(ctx, wakeInterval); err != nil {
+		if err := tick.Pause(ctx, wakeInterval); err != nil {
 			return err
 		}
 		if s.statInputs() != inputs {
@@ -292,7 +292,7 @@ func (w *watcher) saveChangedNotices() {
 // pauseToConfirm waits before a second look at a finding, because the server changes its files in several steps. It
 // returns false if the disk was swapped meanwhile, or the replicas can't be listed again.
 func (w *watcher) pauseToConfirm(ctx context.Context) bool {
-	return stream.Pause(ctx, confirmDelay) == nil && w.diskProblem() == nil && w.findReplicas() == nil
+	return tick.Pause(ctx, confirmDelay) == nil && w.diskProblem() == nil && w.findReplicas() == nil
 }
 
 // checkOwnReplicas inspects replicas of unibus's own streams while the server is running, and records their damage in

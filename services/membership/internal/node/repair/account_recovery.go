@@ -15,6 +15,7 @@ import (
 	"unibus.internal/internal/natsd/appstream"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 	"unibus.internal/services/membership/internal/guard/storecheck"
 	"unibus.internal/services/membership/internal/node/reporting"
 )
@@ -191,7 +192,7 @@ const stepDownInterval = 5 * time.Second
 // replica, until ctx is canceled. It has its own goroutine, because logging in to the account depends on the auth
 // service and on the server accepting another connection.
 func (m *Manager) stepDownInAccounts(ctx context.Context) {
-	for pause := recoveryInterval; stream.Pause(ctx, pause) == nil; {
+	for pause := recoveryInterval; tick.Pause(ctx, pause) == nil; {
 		pause = recoveryInterval
 		for _, r := range m.damagedAccountLeaders(ctx) {
 			successor := m.accountSuccessor(r)

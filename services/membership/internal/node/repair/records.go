@@ -15,6 +15,7 @@ import (
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 	"unibus.internal/services/membership/internal/node/reporting"
 )
 
@@ -39,7 +40,7 @@ func (m *Manager) countRecords(ctx context.Context) {
 		}
 		m.mu.Unlock()
 
-		if stream.Pause(ctx, interval+rand.N(time.Second)) != nil { // jitter, to avoid coinciding with the barriers
+		if tick.Pause(ctx, interval+rand.N(time.Second)) != nil { // jitter, to avoid coinciding with the barriers
 			return
 		}
 

@@ -9,8 +9,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/health/condition"
-	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 	"unibus.internal/services/membership/internal/guard/storecheck"
 	"unibus.internal/services/membership/internal/node/reporting"
 	"unibus.internal/services/membership/internal/node/suspect"
@@ -107,7 +107,7 @@ type suspectMonitor struct {
 func (m *Manager) monitorSuspects(ctx context.Context) {
 	monitor := suspectMonitor{peerHadLoss: map[string]bool{}}
 	pause := minSuspectPollPause
-	for stream.Pause(ctx, pause) == nil {
+	for tick.Pause(ctx, pause) == nil {
 		pause = m.checkSuspects(ctx, &monitor)
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 	"unibus.internal/services/membership/internal/node/reporting"
 	"unibus.internal/services/membership/internal/node/suspect"
 )
@@ -72,7 +72,7 @@ func (m *Manager) publishRounds(ctx context.Context) {
 
 		// Add jitter, so that no periodic workload looks the same in every round. Slow down if there is much to count.
 		pause := roundInterval*3/4 + rand.N(roundInterval/2) + time.Duration(replicaCount)*roundPausePerReplica
-		_ = stream.Pause(ctx, max(pause, pollPauseFactor*time.Since(began)))
+		_ = tick.Pause(ctx, max(pause, pollPauseFactor*time.Since(began)))
 	}
 }
 

@@ -15,7 +15,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/protocol"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file relays live requests (NATS request-reply within a room) and their responses. bus/subject_request.go
@@ -79,7 +79,7 @@ func (g *Gateway) subscribeResponses() {
 // gateway can still relay the responses.
 func (g *Gateway) awaitLastResponses(ctx context.Context) {
 	if idle := g.cfg.Now().Sub(time.Unix(0, g.live.lastRequest.Load())); idle < responseGracePeriod {
-		_ = stream.Pause(context.WithoutCancel(ctx), responseGracePeriod-max(idle, 0))
+		_ = tick.Pause(context.WithoutCancel(ctx), responseGracePeriod-max(idle, 0))
 	}
 }
 

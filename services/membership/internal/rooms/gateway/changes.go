@@ -9,7 +9,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/lease"
-	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/tick"
 )
 
@@ -245,7 +244,7 @@ func (g *Gateway) fenceBeforeExpiries(ctx context.Context) {
 // It deletes those whose owner has lost access, and moves those whose owner has a new key. Only one node does the work.
 // It runs until ctx is canceled.
 func (g *Gateway) sweepConsumers(ctx context.Context) {
-	for stream.Pause(ctx, tick.UntilNextTick(time.Now(), sweepInterval)) == nil {
+	for tick.Pause(ctx, tick.UntilNextTick(time.Now(), sweepInterval)) == nil {
 		g.creations.prune(g.cfg.Now())
 
 		account, err := g.serverAccount(ctx)

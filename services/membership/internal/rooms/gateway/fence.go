@@ -15,7 +15,7 @@ import (
 	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/natsd/jsapi"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file fences one room, that is, stops its consumers from delivering to users who have lost access. Closing a
@@ -227,7 +227,7 @@ func (g *Gateway) awaitStopped(ctx context.Context, room bus.RoomID, name consum
 		case !hasLeader:
 			g.creations.forget(room, name)
 			return nil
-		case g.cfg.Now().After(deadline) || stream.Pause(ctx, pollInterval) != nil:
+		case g.cfg.Now().After(deadline) || tick.Pause(ctx, pollInterval) != nil:
 			return fmt.Errorf("%s was deleted, but its leader is still running", name)
 		}
 	}
@@ -285,7 +285,7 @@ func (g *Gateway) cancelPulls(ctx context.Context, room bus.RoomID, name consume
 		if arePullsGone {
 			return nil
 		}
-		if err := stream.Pause(ctx, 2*pollInterval); err != nil {
+		if err := tick.Pause(ctx, 2*pollInterval); err != nil {
 			return err
 		}
 	}

@@ -9,7 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file runs the queued fences, which stop a room's deliveries to users who have lost access. It also tracks the
@@ -199,7 +199,7 @@ func (g *Gateway) fenceUntilDone(ctx context.Context, room bus.RoomID, slots cha
 		if backoff == minFenceBackoff { // log only the first failure
 			g.cfg.Log.Warn("a room is not fenced yet", "room", room, "err", err)
 		}
-		if stream.Pause(ctx, backoff) != nil {
+		if tick.Pause(ctx, backoff) != nil {
 			return
 		}
 		backoff = min(2*backoff, maxFenceBackoff)

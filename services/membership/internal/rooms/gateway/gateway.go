@@ -15,7 +15,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/fence"
 	"unibus.internal/internal/control/lease"
-	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/tick"
 )
 
@@ -215,7 +214,7 @@ func (g *Gateway) checkSetup(ctx context.Context) error {
 	}
 
 	// Wait to see whether an auth service closes the connection.
-	if err := stream.Pause(ctx, kickDelay); err != nil {
+	if err := tick.Pause(ctx, kickDelay); err != nil {
 		return err
 	}
 	if nc.FlushTimeout(apiTimeout) != nil || nc.Stats().Reconnects > 0 {

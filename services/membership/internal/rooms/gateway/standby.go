@@ -8,7 +8,6 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/tick"
 )
 
@@ -161,7 +160,7 @@ func (g *Gateway) subscribeRoutes(routes []route, node string) (subs []*nats.Sub
 func (g *Gateway) handOver(ctx context.Context, serving map[string][]*nats.Subscription) {
 	g.sendHeartbeat(false /* canServe */)
 	if g.nc.FlushTimeout(drainTimeout) == nil {
-		_ = stream.Pause(ctx, handoverDelay)
+		_ = tick.Pause(ctx, handoverDelay)
 	}
 
 	var all []*nats.Subscription

@@ -14,8 +14,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/lease"
-	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/tick"
 )
 
 // eventsSubject carries the connect and disconnect events of all servers.
@@ -170,7 +170,7 @@ func (t *Tracker) Run(ctx context.Context) {
 // servers are busy with reconnecting clients.
 func (t *Tracker) waitForSurvey(ctx context.Context, totalWait time.Duration) error {
 	for waited := time.Duration(0); waited < totalWait; {
-		if err := stream.Pause(ctx, totalWait-waited); err != nil {
+		if err := tick.Pause(ctx, totalWait-waited); err != nil {
 			return err
 		}
 		waited = totalWait

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/bus/wire/wildcard"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 	"unibus.internal/services/membership/internal/rooms/recorder"
 )
 
@@ -188,7 +189,7 @@ func (c *roomCleaner) run(ctx context.Context, wake chan struct{}) {
 
 		// Pause between passes, unless the last one merely ran out of time.
 		if isDone || err != nil {
-			_ = stream.Pause(ctx, cleanupInterval) // the select above handles cancellation
+			_ = tick.Pause(ctx, cleanupInterval) // the select above handles cancellation
 		}
 	}
 }

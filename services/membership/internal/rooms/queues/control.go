@@ -15,7 +15,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/protocol"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file pauses and purges queues, and lists and deletes consumers. The API decides who may.
@@ -53,7 +53,7 @@ func withRetries[T any](ctx context.Context, s *Service, room bus.RoomID, call f
 			return out, err
 		case apiErr != nil && apiErr.Code == http.StatusBadRequest:
 			return out, bus.E(bus.Conflict, "nats-server refuses this: %s", apiErr.Description)
-		case stream.Pause(ctx, retryInterval) != nil:
+		case tick.Pause(ctx, retryInterval) != nil:
 			return out, bus.E(bus.Unavailable, "the consumers of room %s do not respond: %w", room, err).WithHint("unibusctl cluster status")
 		}
 	}
@@ -116,7 +116,7 @@ func awaitInfo(ctx context.Context, api serverAPI, id queueID, isApplied func(*j
 		if err != nil || isApplied(info) {
 			return info, err
 		}
-		if stream.Pause(ctx, pausePollInterval) != nil {
+		if tick.Pause(ctx, pausePollInterval) != nil {
 			return nil, errors.New("the queue has not applied the change")
 		}
 	}

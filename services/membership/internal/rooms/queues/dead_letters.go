@@ -16,7 +16,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/bus/wire/wildcard"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 	"unibus.internal/services/membership/internal/rooms/recorder"
 )
 
@@ -114,7 +114,7 @@ func (s *Service) retryTermination(ctx context.Context, api serverAPI, t termina
 			return
 		}
 		// Don't retry if the room is full (bus.Conflict), because that would tie up goroutines that other rooms need.
-		if bus.CodeOf(err) == bus.Conflict || stream.Pause(ctx, retryInterval) != nil {
+		if bus.CodeOf(err) == bus.Conflict || tick.Pause(ctx, retryInterval) != nil {
 			s.cfg.Log.Warn("a terminated job has no dead letter, and will be redelivered", "room", t.room, "queue", t.name, "seq", t.seq,
 				"err", err)
 			return

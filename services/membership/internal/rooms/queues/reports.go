@@ -13,7 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/protocol"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file passes the reports of this node's workers on to the other nodes, in messages called bulletins. Reports
@@ -177,7 +177,7 @@ func (s *Service) sendBulletins(ctx context.Context, api serverAPI) {
 			}
 		}
 
-		_ = stream.Pause(ctx, bulletinInterval) // the select above handles cancellation
+		_ = tick.Pause(ctx, bulletinInterval) // the select above handles cancellation
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file finds jobs that have reached the delivery limit while no node received the advisory. The server reports
@@ -186,7 +187,7 @@ func rereadInfo(ctx context.Context, api serverAPI, id queueID, formerLeader str
 
 		// A new leader's first count may be a false 0, so wait a moment and ask again.
 		if err == nil && info.Cluster.Leader != formerLeader {
-			if canceled := stream.Pause(ctx, retryInterval); canceled != nil {
+			if canceled := tick.Pause(ctx, retryInterval); canceled != nil {
 				break
 			}
 			info, err = api.consumerInfo(ctx, id)
@@ -195,7 +196,7 @@ func rereadInfo(ctx context.Context, api serverAPI, id queueID, formerLeader str
 			return info, err
 		}
 
-		if canceled := stream.Pause(ctx, requestTimeout); canceled != nil {
+		if canceled := tick.Pause(ctx, requestTimeout); canceled != nil {
 			break
 		}
 	}

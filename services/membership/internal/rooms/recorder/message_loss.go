@@ -8,8 +8,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/health/condition"
-	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/room/history"
+	"unibus.internal/internal/tick"
 )
 
 // This file detects that a room has lost its stored messages. A deleted stream must not be recreated empty
@@ -75,7 +75,7 @@ func (r *Recorder) isStreamStillLost(room *room) bool {
 // watchLostRooms periodically checks rooms whose stream is missing, and reopens those that have been restored. This
 // lets /healthz stop reporting a room even if nobody publishes to it.
 func (r *Recorder) watchLostRooms(ctx context.Context) {
-	for stream.Pause(ctx, lostRoomInterval) == nil {
+	for tick.Pause(ctx, lostRoomInterval) == nil {
 		var lost []*room
 		r.mu.Lock()
 		for _, room := range r.rooms {

@@ -9,7 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/protocol"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -41,7 +41,7 @@ func (r *Recorder) PublishWithRetry(ctx context.Context, id bus.RoomID, m Messag
 		if result.Code != bus.Unavailable || isRateLimited || !leased || !r.cfg.Conn.IsConnected() {
 			return result
 		}
-		if stream.Pause(ctx, publishRetryInterval) != nil {
+		if tick.Pause(ctx, publishRetryInterval) != nil {
 			return result
 		}
 	}
@@ -115,7 +115,7 @@ func (r *Recorder) waitForRoom(ctx context.Context, id bus.RoomID) *room {
 		r.mu.Lock()
 		room := r.rooms[id]
 		r.mu.Unlock()
-		if room != nil || stream.Pause(ctx, newRoomPollInterval) != nil {
+		if room != nil || tick.Pause(ctx, newRoomPollInterval) != nil {
 			return room
 		}
 	}

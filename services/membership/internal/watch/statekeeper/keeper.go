@@ -27,7 +27,7 @@ import (
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/control/rescue"
 	"unibus.internal/internal/health/condition"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -108,7 +108,7 @@ func (k *Keeper) Run(ctx context.Context, nc *nats.Conn) {
 			pause = maxPause
 			k.wake()
 		}
-		_ = stream.Pause(ctx, pause) // the loop ends if ctx is canceled
+		_ = tick.Pause(ctx, pause) // the loop ends if ctx is canceled
 	}
 
 	if err := k.save(); err != nil {

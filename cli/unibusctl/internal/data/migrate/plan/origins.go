@@ -9,8 +9,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/wildcard"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldcluster"
-	"unibus.internal/internal/account/shareset"
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/shareset"
 )
 
 // planOrigins handles the account's streams that mirror or source a stream in another account (their origin). In

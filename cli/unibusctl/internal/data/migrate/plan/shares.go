@@ -10,7 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/wildcard"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
-	"unibus.internal/internal/account/shareset"
+	"unibus.internal/internal/natsd/shareset"
 )
 
 const sharingGuide = "unibusctl help sharing"

@@ -12,7 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/internal/natsd/jsapi"
 	"unibus.internal/internal/natsd/snapshot"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 	"unibus.internal/internal/wording"
 )
 
@@ -205,7 +205,7 @@ func (j *job) execute(ctx context.Context) error {
 
 		j.log(fmt.Sprintf("%v; trying again", err))
 		j.run.addProgress(-j.reportedBytes) // take back the failed attempt's progress
-		if err := stream.Pause(ctx, retryInterval); err != nil {
+		if err := tick.Pause(ctx, retryInterval); err != nil {
 			return err
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 // This file keeps two runs from copying into one account at once, even from different hosts. Each would mistake the
@@ -61,7 +61,7 @@ func tryLock(ctx context.Context, nc *nats.Conn) (isTaken bool, err error) {
 	}
 
 	// Give the subscriptions time to reach the other nodes.
-	if err := cmp.Or(nc.Flush(), stream.Pause(ctx, lockDelay)); err != nil {
+	if err := cmp.Or(nc.Flush(), tick.Pause(ctx, lockDelay)); err != nil {
 		return false, err
 	}
 

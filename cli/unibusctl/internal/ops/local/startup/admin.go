@@ -12,6 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -33,7 +34,7 @@ func (s *starter) bootstrap(ctx context.Context) (wasEmpty bool, level stream.Le
 		if err == nil {
 			return wasEmpty, level, nil
 		}
-		if clierr.ExitCode(err) != clierr.ExitUnavailable || stream.Pause(ctx, bootstrapRetryInterval) != nil {
+		if clierr.ExitCode(err) != clierr.ExitUnavailable || tick.Pause(ctx, bootstrapRetryInterval) != nil {
 			return false, 0, fmt.Errorf("cannot register the first admin: %w", err)
 		}
 	}
