@@ -126,9 +126,6 @@ func readTemplate(file string) (string, error) {
 		return "", bus.E(bus.Invalid, "cannot use the template: the file is not in UTF-8: convert it and try again")
 	}
 
-	if !utf8.Valid(text) {
-		return "", bus.E(bus.Invalid, "cannot use the template: the file is not in UTF-8: convert it and try again")
-	}
 	if len(bytes.TrimSpace(text)) == 0 {
 		return "", bus.E(bus.Invalid, "the template %s is empty", file).WithHint("omit --template to use the default message format")
 	}
