@@ -96,7 +96,8 @@ func (c localCluster) check(path Path, fault Fault) {
 		c.T.Errorf("the command's result is %v, but the change should be %s", err, want)
 	}
 	culprit := map[Fault]string{BadNATSConf: "nats.conf", BadLocalConf: "local.conf", NodeDown: "n3"}[fault]
-	if err != nil && !strings.Contains(string(output), culprit) {
+	withNodeName := strings.ReplaceAll(string(output), c.Describe().Nodes[2].APIURL, "n3") // cluster reload knows only addresses
+	if err != nil && !strings.Contains(withNodeName, culprit) {
 		c.T.Errorf("the error doesn't name %s", culprit)
 	}
 	if err == nil && !isInEffect() {
