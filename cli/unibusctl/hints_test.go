@@ -184,7 +184,7 @@ var supersededExceptions = []struct{ commands, files, why string }{
 	{
 		"cluster wait",
 		"internal/control/rescue/repair.go internal/natsd/stream/find.go backup/restore.go backupcmd/cluster_convert.go clustercmd/cluster_repair.go keycmd/config.go deploy/units.go localcmd/local.go " +
-			"bus/copy_progress.go nodes/verdict.go rollout/gate_suspect.go resync/refill_suspect.go " +
+			"bus/copy_progress.go nodes/verdict.go gate/suspect.go resync/refill_suspect.go " +
 			"internal/room/history/raise.go services/membership/internal/node/suspect/decide.go services/membership/internal/node/restart.go " +
 			"services/membership/internal/node/assignments/decide.go",
 		"the remedy is to wait, and status --watch never ends",

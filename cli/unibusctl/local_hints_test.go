@@ -17,8 +17,8 @@ import (
 func TestHintsFitALocalCluster(t *testing.T) {
 	a, _, _ := testApp()
 	cluster := emptyLocalCluster(t, a)
-	sources := regexp.MustCompile(`^(\.\./\.\./services/membership/(node|recorder|api)/|` +
-		`internal/ops/(doctor/|resync/|rollout/gate_(catchup|suspect)|nodes/health|compare/replicas)|internal/cmd/clustercmd/cluster_repair)`)
+	sources := regexp.MustCompile(`^(\.\./\.\./services/membership/internal/(node/(repair/|reporting/)?|rooms/recorder/|api/)\w+\.go|` +
+		`internal/ops/(doctor/|resync/|gate/(catchup|suspect)|nodes/health|compare/replicas)|internal/cmd/clustercmd/cluster_repair)`)
 	deployed := regexp.MustCompile(`systemctl|journalctl|runuser|/var/lib/unibus|/etc/unibus|--inventory nodes\.env|--context unibus-`)
 	checked := 0
 	forEachMessage(t, func(where, text string) {

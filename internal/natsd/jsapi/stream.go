@@ -99,7 +99,7 @@ func (c StreamConfig) RemovesMessages() bool {
 // StreamState is what one replica holds.
 type StreamState struct {
 	Messages    uint64            `json:"messages"`
-	Bytes       int64             `json:"bytes"`
+	Bytes       uint64            `json:"bytes"`
 	FirstSeq    uint64            `json:"first_seq"`
 	FirstTime   time.Time         `json:"first_ts,omitzero"`
 	LastSeq     uint64            `json:"last_seq"`

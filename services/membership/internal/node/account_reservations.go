@@ -53,14 +53,14 @@ func sumReplicas(replicas []sys.JszStream) *bus.AppReservations {
 			total = &sum.Memory
 		}
 		if r.Config.MaxBytes <= 0 {
-			total.Unreserved += r.State.Bytes
+			total.Unreserved += int64(r.State.Bytes)
 			continue
 		}
 		total.Reserved += r.Config.MaxBytes
 
 		// Flag a stream that is over 80% full, unless it is designed to stay full by discarding old messages.
 		isMeantToBeFull := r.Config.Retention == "limits" && r.Config.Discard == "old"
-		if !isMeantToBeFull && r.State.Bytes > r.Config.MaxBytes/5*4 {
+		if !isMeantToBeFull && int64(r.State.Bytes) > r.Config.MaxBytes/5*4 {
 			total.Filling = true
 		}
 	}

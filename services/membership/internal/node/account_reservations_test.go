@@ -14,7 +14,7 @@ func TestSumReplicas(t *testing.T) {
 	replica := func(storage, retention, discard string, maxBytes, bytes int64) sys.JszStream {
 		var s sys.JszStream
 		s.Config = jsapi.StreamConfig{Storage: storage, Retention: retention, Discard: discard, MaxBytes: maxBytes}
-		s.State.Bytes = bytes
+		s.State.Bytes = uint64(bytes)
 		return s
 	}
 	for what, c := range map[string]struct {

@@ -345,7 +345,7 @@ func (s *streamSaver) copyFromBestReplica(ctx context.Context, name string, cons
 // stream's info from just before the attempt. The result's saved field describes what was written.
 func (s *streamSaver) copyMessages(ctx context.Context, before jsapi.StreamInfo) (*streamCopy, error) {
 	// Give this attempt's records their own number in the backup, so that those of a failed attempt are ignored.
-	s.beginAttempt(before.State.Bytes)
+	s.beginAttempt(int64(before.State.Bytes))
 	name := before.Config.Name
 	c := &streamCopy{saver: s, name: name, infoBefore: before, tally: newTally(), seed: maphash.MakeSeed()}
 	if before.Config.ReplacesMessages() { // for example, a key-value bucket
@@ -353,7 +353,7 @@ func (s *streamSaver) copyMessages(ctx context.Context, before jsapi.StreamInfo)
 	}
 
 	// Take the snapshot, which passes each message to c.add. start has the stream's settings and state at its beginning.
-	start, err := s.client.Snapshot(ctx, name, before.State.Bytes, streamio.SmallChunkBytes, c.add)
+	start, err := s.client.Snapshot(ctx, name, int64(before.State.Bytes), streamio.SmallChunkBytes, c.add)
 	if err != nil {
 		return nil, err
 	}

@@ -40,7 +40,7 @@ func (s *accountSaver) saveConcurrently(ctx context.Context, savers []*streamSav
 	turn := make(chan struct{})
 	close(turn)
 	for _, saver := range savers {
-		release := limiter.acquire(ctx, saver.listed.State.Bytes)
+		release := limiter.acquire(ctx, int64(saver.listed.State.Bytes))
 		if ctx.Err() != nil {
 			break
 		}

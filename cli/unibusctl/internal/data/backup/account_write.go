@@ -311,7 +311,7 @@ func (r *accountRestorer) compareReplicas(ctx context.Context, jobs []*streamJob
 func sumRestored(jobs []*streamJob, byNode map[string]map[string]sys.JszStream) (bytes int64) {
 	for _, streams := range byNode {
 		for _, j := range jobs {
-			bytes += min(streams[j.name()].State.Bytes, j.Bytes)
+			bytes += min(int64(streams[j.name()].State.Bytes), j.Bytes)
 		}
 	}
 	return bytes

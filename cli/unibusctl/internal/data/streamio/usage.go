@@ -61,7 +61,7 @@ type followerSummary struct {
 // add includes the replicas of stream s in the summary. isAwaited is true if the caller is waiting for this stream's
 // followers. Other streams only add to the size.
 func (f *followerSummary) add(s jsapi.StreamInfo, isAwaited bool) {
-	f.bytes += s.State.Bytes
+	f.bytes += int64(s.State.Bytes)
 	for _, follower := range s.Cluster.Replicas {
 		// If the leader doesn't say how long a follower has been silent, assume that it has been for the whole wait.
 		isDown := follower.Offline || cmp.Or(follower.Silence, f.waited) > maxFollowerSilence
@@ -70,7 +70,7 @@ func (f *followerSummary) add(s jsapi.StreamInfo, isAwaited bool) {
 			f.down = append(f.down, follower.Node)
 		case isDown: // already listed, or not of interest
 		case follower.Current:
-			f.bytes += s.State.Bytes
+			f.bytes += int64(s.State.Bytes)
 		case isAwaited:
 			f.isBehind = true
 		}

@@ -271,7 +271,7 @@ func TestStreamConditions(t *testing.T) {
 		s := newStream()
 		s.Config.MaxMsgs, s.Config.MaxBytes = 100, 1000
 		s.Config.Retention, s.Config.Discard, s.Config.Sealed = tt.retention, tt.discard, tt.isSealed
-		s.State.Messages, s.State.Bytes = tt.messages, int64(tt.bytes)
+		s.State.Messages, s.State.Bytes = tt.messages, uint64(tt.bytes)
 		if got := s.condition(); got != tt.want {
 			t.Errorf("%+v: %s", tt, got)
 		}

@@ -45,7 +45,7 @@ func TestOverload(t *testing.T) {
 		tr := newTrio(t)
 		tr.replicate("n1")
 		leader := tr.servers["n1"]
-		leader.held.Streams[0].State.Bytes = 5 * c.size
+		leader.held.Streams[0].State.Bytes = uint64(5 * c.size)
 		leader.held.Streams[0].Config.Metadata.Losses = c.losses
 		leader.queued = map[string]sys.Queue{c.name: c.queue}
 		tr.run(1, trioNodes...)

@@ -189,7 +189,7 @@ func (s *serverStream) isAtLimit() bool {
 	if s.State.Messages == 0 {
 		return false
 	}
-	withOneMore := s.State.Bytes + s.State.Bytes/int64(s.State.Messages)
+	withOneMore := int64(s.State.Bytes) + int64(s.State.Bytes)/int64(s.State.Messages)
 	return percentOf(float64(s.State.Messages), s.Config.MaxMsgs) >= 100 || percentOf(float64(withOneMore), s.Config.MaxBytes) >= 100
 }
 

@@ -118,7 +118,7 @@ func (p *planner) storageLimit(a *Account, storage string) int64 {
 		case s.Config.MaxBytes > 0:
 			oneReplicaSize += min(s.Config.MaxBytes, maxStorageLimit)
 		default:
-			oneReplicaSize += 2 * s.State.Bytes
+			oneReplicaSize += 2 * int64(s.State.Bytes)
 		}
 	}
 

@@ -90,7 +90,7 @@ func (a *Account) applyUsage(u oldcluster.Usage) {
 		slices.SortFunc(a.streams, func(x, y oldcluster.Stream) int { return cmp.Compare(x.Config.Name, y.Config.Name) })
 		a.Usage = &Usage{Streams: len(a.streams)}
 		for _, s := range a.streams {
-			a.Usage.Bytes += s.State.Bytes
+			a.Usage.Bytes += int64(s.State.Bytes)
 		}
 	}
 

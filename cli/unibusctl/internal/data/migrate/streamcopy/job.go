@@ -93,7 +93,7 @@ func (j *job) fail(err error) {
 func (j *job) report(ctx context.Context) {
 	if j.old != nil {
 		j.result.Messages = j.old.State.Messages
-		j.result.Bytes = j.old.State.Bytes
+		j.result.Bytes = int64(j.old.State.Bytes)
 		j.result.Consumers = len(j.old.consumers)
 	}
 
@@ -357,7 +357,7 @@ func (j *job) send(ctx context.Context, r *reader, add func(snapshot.Message) er
 		return j.run.wrapOldError(ctx, err)
 	}
 
-	j.addProgress(j.old.State.Bytes - j.reportedBytes) // complete the stream's share of the progress bar
+	j.addProgress(int64(j.old.State.Bytes) - j.reportedBytes) // complete the stream's share of the progress bar
 	return j.checkAllRead(ctx, j.sentCount)
 }
 

@@ -68,7 +68,7 @@ func (m missingMessages) likelyCause() string {
 		return "their age"
 	case copyConfig.MaxMsgs > 0 && int64(copyState.Messages) >= copyConfig.MaxMsgs:
 		return "max_msgs"
-	case copyConfig.MaxBytes > 0 && copyState.Bytes+m.lastBeforeCopyStart.StoredBytes() > copyConfig.MaxBytes: // even the newest of the removed messages wouldn't fit back in
+	case copyConfig.MaxBytes > 0 && int64(copyState.Bytes)+m.lastBeforeCopyStart.StoredBytes() > copyConfig.MaxBytes: // even the newest of the removed messages wouldn't fit back in
 		return "max_bytes"
 	}
 	return ""

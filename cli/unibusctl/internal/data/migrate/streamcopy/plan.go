@@ -259,7 +259,7 @@ type storageUsage struct {
 }
 
 func (s *storageUsage) add(info *streamInfo, replicas int) {
-	stored := info.State.Bytes * int64(replicas)
+	stored := int64(info.State.Bytes) * int64(replicas)
 	s.stored += stored
 	if info.Config.MaxBytes > 0 {
 		s.Reserved += info.Config.MaxBytes * int64(replicas)

@@ -175,7 +175,7 @@ func (r *run) execute(ctx context.Context) {
 	var pending []*job
 	for _, j := range r.jobs {
 		if j.step == stepCopy {
-			r.total += j.old.State.Bytes // for the progress bar
+			r.total += int64(j.old.State.Bytes) // for the progress bar
 		}
 		if j.step == stepNone {
 			j.report(ctx)

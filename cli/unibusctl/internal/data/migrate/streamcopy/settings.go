@@ -54,7 +54,7 @@ func (j *job) describeOldStream() streamio.Stream {
 	}
 
 	return streamio.Stream{
-		Config: j.old.Config, Created: j.old.Created, Extent: extent, Bytes: state.Bytes, Consumers: consumers,
+		Config: j.old.Config, Created: j.old.Created, Extent: extent, Bytes: int64(state.Bytes), Consumers: consumers,
 		LargestMessage: math.MaxInt, // unknown until all messages have been read
 	}
 }

@@ -44,7 +44,7 @@ func (s *streamInfo) isCaughtUpWith(name string) bool {
 // mayBeFull reports whether the stream may be rejecting new messages because of its limits.
 func (s *streamInfo) mayBeFull() bool {
 	limits := s.Config
-	isAtLimit := (limits.MaxMsgs > 0 && int64(s.State.Messages) >= limits.MaxMsgs) || (limits.MaxBytes > 0 && s.State.Bytes > limits.MaxBytes/2)
+	isAtLimit := (limits.MaxMsgs > 0 && int64(s.State.Messages) >= limits.MaxMsgs) || (limits.MaxBytes > 0 && int64(s.State.Bytes) > limits.MaxBytes/2)
 	return limits.Discard == "new" && (isAtLimit || limits.DiscardPerSubject)
 }
 

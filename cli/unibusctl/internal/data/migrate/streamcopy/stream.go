@@ -111,7 +111,7 @@ type consumerFingerprint struct {
 func (s *streamInfo) fingerprint() fingerprint {
 	f := fingerprint{
 		Created: s.Created, Settings: digestSettings(s.Config.Raw), Consumers: map[string]consumerFingerprint{},
-		Messages: s.State.Messages, Bytes: s.State.Bytes, FirstSeq: s.State.FirstSeq, LastSeq: s.State.LastSeq,
+		Messages: s.State.Messages, Bytes: int64(s.State.Bytes), FirstSeq: s.State.FirstSeq, LastSeq: s.State.LastSeq,
 	}
 	for _, c := range s.consumers {
 		f.Consumers[c.Name] = consumerFingerprint{
