@@ -100,8 +100,9 @@ func (d *deployment) recordCertificates(ctx context.Context, lock remote.Lock, d
 		}
 	}
 
-	if d.record == nil {
-		return nil
+	// Read the record again, because the rollback of a staged nats.conf adds a revision.
+	if err := d.readNodes(ctx); err != nil || d.record == nil {
+		return err
 	}
 
 	// Update the recorded CAs from dir, but only after a success, because the CAs of a rejected run may belong to
