@@ -171,7 +171,7 @@ func TestRolloutChecksBeforeItReloads(t *testing.T) {
 		}
 	}
 
-	wantRejected("with a critical finding", "max_connections: 150", 1, "would not work")
+	wantRejected("with a critical finding", "max_connections: 20", 1, "would not work")
 	w.Kill(3, cluster.Membership)
 	wantRejected("while n3 was not ready", "max_connections: 9000", 3, "n3 is not ready")
 }
