@@ -172,7 +172,7 @@ var supersededExceptions = []struct{ commands, files, why string }{
 		"keycmd/config.go keycmd/config_rotate.go keycmd/pki.go deploy/plan.go rollout/rollout.go rollout/reload.go backupcmd/cluster_convert.go",
 		"a building block names its own input or next step",
 	},
-	{"deploy stage", "operation/log.go rollout/apply_facts.go internal/natsd/stream/bootstrap.go", "cluster apply needs a cluster that answers and takes writes"},
+	{"deploy stage", "operation/log.go rollout/facts.go internal/natsd/stream/bootstrap.go", "cluster apply needs a cluster that answers and takes writes"},
 	{"deploy stage", "pki/state.go", "a node with a damaged certificate may be down, and cluster apply restarts nothing then"},
 	{"deploy stage, deploy start", "setupcmd/cluster_init.go", "it continues an installation that was begun by hand"},
 	{"deploy stage, deploy start, cluster wait", "deploy/conversion.go local/conversion.go", "a conversion needs a stopped cluster, and takes a while"},
@@ -196,7 +196,7 @@ var supersededExceptions = []struct{ commands, files, why string }{
 		"they name the step that made a file, or that a node on its own needs",
 	},
 	{"cluster reload", "clustercmd/cluster_finish_lists.go", "cluster apply needs ssh"},
-	{"deploy stage", "deploy/settings.go", "only it installs nats.conf together with changes that depend on it"},
+	{"deploy stage", "rollout/nats_conf.go", "only it installs nats.conf together with changes that depend on it"},
 	{"deploy plan", "local/hint.go", "it replaces that hint"},
 	{"config init, pki init", "cmdutil/profile_hints.go", "it lists the commands that need no profile"},
 }

@@ -17,8 +17,10 @@ func TestRedactSecrets(t *testing.T) {
 		"ubc_" + strings.Repeat("abc234", 170), "SUPQ2" + strings.Repeat("B", 56),
 		"AGE-SECRET-KEY-1" + strings.Repeat("Q", 58), "eyJhbGciOiJub25lIn0.eyJzdWIiOiJhbm4ifQ.c2lnbmF0dXJl",
 	}
-	for _, kind := range []nkeys.PrefixByte{nkeys.PrefixByteUser, nkeys.PrefixByteAccount, nkeys.PrefixByteCurve} {
-		pair, err := nkeys.CreatePair(kind, nkeys.AlgEd25519)
+	for kind, algorithm := range map[nkeys.PrefixByte]nkeys.Alg{
+		nkeys.PrefixByteUser: nkeys.AlgEd25519, nkeys.PrefixByteAccount: nkeys.AlgEd25519, nkeys.PrefixByteCurve: nkeys.AlgX25519,
+	} {
+		pair, err := nkeys.CreatePair(kind, algorithm)
 		if err != nil {
 			t.Fatal(err)
 		}

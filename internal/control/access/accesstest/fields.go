@@ -207,7 +207,7 @@ func fieldNames() (names []string) {
 			switch {
 			case field.Anonymous:
 				walk(prefix, inner)
-			case inner.Kind() == reflect.Struct && inner.PkgPath() == t.PkgPath() && !copiedWhole[inner]:
+			case inner.Kind() == reflect.Struct && strings.HasPrefix(inner.PkgPath(), "unibus.internal/") && !copiedWhole[inner]:
 				walk(prefix+field.Name+".", inner)
 			default:
 				names = append(names, prefix+field.Name)

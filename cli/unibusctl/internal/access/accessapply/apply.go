@@ -244,7 +244,7 @@ func (a *applier) preview(ctx context.Context, request bus.PlanRequest) (bus.Pla
 	preview, err := a.cluster.PreviewPlan(ctx, request)
 	if reason, _ := bus.ReasonOf(err); reason == bus.ReasonNoRoute {
 		return preview, bus.E(bus.Conflict, "apply can't check what the file would change, because the nodes run an older release").
-			WithHint("upgrade at least one node, or use the unibusctl of the nodes' release")
+			WithHint("upgrade at least one node, or add --direct")
 	}
 	return preview, err
 }

@@ -13,8 +13,9 @@ import (
 // A new level needs a mark, and no field that serves as one may lose its tag.
 func TestEachLevelHasAMark(t *testing.T) {
 	files, _ := filepath.Glob("../../../../../bus/*.go")
+	records, _ := filepath.Glob("../../../../../internal/control/record/*.go")
 	var source strings.Builder
-	for _, file := range files {
+	for _, file := range append(files, records...) {
 		if text, err := os.ReadFile(file); err == nil && !strings.HasSuffix(file, "_test.go") {
 			source.Write(text)
 		}
