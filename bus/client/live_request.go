@@ -168,7 +168,7 @@ func (r *liveRequest) sendUntilDelivered(ctx context.Context) (Message, error) {
 
 		// A denial may be temporary, if the user has only just been allowed to write.
 		if errors.Is(err, errDenied) {
-			if err := c.checkWriteDenied(r.room.id, started, true /* denied */); err != nil {
+			if err := c.checkWriteDenied(r.room.id, started, errDenied); err != nil {
 				return Message{}, err
 			}
 			canRetry = true

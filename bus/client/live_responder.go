@@ -110,7 +110,7 @@ func (r *Room) awaitResponderPermission(ctx context.Context, topic string) error
 
 		// The subscription was denied. Give up if the user really isn't a writer. A new permission is given a grace
 		// period, counted from started.
-		if err := r.conn.checkWriteDenied(r.id, started, true /* denied */); err != nil {
+		if err := r.conn.checkWriteDenied(r.id, started, errDenied); err != nil {
 			return err
 		}
 		if !pace.Sleep(ctx, retry.Next()) {

@@ -16,15 +16,15 @@ import (
 )
 
 // checkWriteDenied decides whether to give up after a failed attempt to publish in room id. It returns a bus.Forbidden
-// error to give up, and nil to retry. started is when the publish began. wasDenied is true if a server denied the
-// message, and false if nobody responded.
+// error to give up, and nil to retry. started is when the publish began. cause is errDenied if a server denied the
+// message. Any other cause means that nobody responded.
 //
 // Neither failure proves that the user may not write, because a connection keeps the permissions that it got at login.
 // So it consults the cached list of the user's rooms:
 //
 //   - If that was fetched since the publish began, it decides.
 //   - If it is older, retry. Only denials that go on for permissionGracePeriod are final.
-func (c *Conn) checkWriteDenied(id bus.RoomID, started time.Time, wasDenied bool) error {
+func (c *Conn) checkWriteDenied(id bus.RoomID, started time.Time, cause error) error {
 	// Start refreshing the cache in the background, so that it is fresh if the next attempt fails too.
 	notify(c.refreshRoomsSignal)
 	c.mu.Lock()
@@ -32,6 +32,7 @@ func (c *Conn) checkWriteDenied(id bus.RoomID, started time.Time, wasDenied bool
 	cacheSaysWriter := slices.ContainsFunc(c.rooms, func(g bus.RoomGrant) bool { return g.Room == id && g.Role.MayPublish() })
 	c.mu.Unlock()
 
+	wasDenied := errors.Is(cause, errDenied)
 	switch {
 	// A denial means nothing unless the Conn is properly connected. For example, a suspended user's connection is
 	// denied everything.
@@ -151,7 +152,7 @@ func (c *Conn) retryDenied(ctx context.Context, id bus.RoomID, m *nats.Msg) erro
 	retry := newRetryBackoff()
 	started := time.Now()
 	for {
-		if err := c.checkWriteDenied(id, started, true /* denied */); err != nil {
+		if err := c.checkWriteDenied(id, started, errDenied); err != nil {
 			return err
 		}
 		if err := c.checkDeniedTopic(id, m); err != nil {

@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -132,15 +131,16 @@ func (p *publishRetry) rejectionError(ack protocol.Recorded) *bus.Error {
 // the user may not publish the message, and otherwise nil, so that the message is retried.
 func (p *publishRetry) handleMissingAck(ctx context.Context, err error) error {
 	p.recordFailure(ctx, err)
-	isDenied := errors.Is(err, errDenied)
-	if !isDenied && !errors.Is(err, errAckTimeout) {
+	if !errors.Is(err, errDenied) && !errors.Is(err, errAckTimeout) {
 		return nil
 	}
 
 	// A denial or a timeout may mean that the user lacks permission for the room or for the topic.
 	c := p.room.conn
-	return cmp.Or(c.checkWriteDenied(p.room.id, p.graceStartedAt, isDenied),
-		c.checkDeniedTopic(p.room.id, p.message))
+	if forbidden := c.checkWriteDenied(p.room.id, p.graceStartedAt, err); forbidden != nil {
+		return forbidden
+	}
+	return c.checkDeniedTopic(p.room.id, p.message)
 }
 
 // recordFailure records why an attempt has failed. The future gets the cause too, for a caller whose Wait times out

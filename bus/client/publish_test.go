@@ -252,7 +252,7 @@ func TestPublishWaitsWhileSuspended(t *testing.T) {
 	sending := room.PublishAsync(t.Context(), OutgoingMessage{Topic: "x"})
 	for end := time.Now().Add(20 * time.Second); sending.lastErr.Load() == nil && time.Now().Before(end); runtime.Gosched() {
 	}
-	if err := c.checkWriteDenied("plain", time.Time{}, true); err != nil {
+	if err := c.checkWriteDenied("plain", time.Time{}, errDenied); err != nil {
 		// a room in which the user may not write, as far as the API knows
 		t.Errorf("after a long time: %v", err)
 	}

@@ -211,12 +211,19 @@ func (c *claim) endHandling() {
 	close(c.handlerDone)
 }
 
-// close marks the claim as finished. isReported says whether the servers have the job's result.
-func (c *claim) close(isReported bool) {
+// close marks the claim as finished.
+func (c *claim) close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.isClosed = true
-	c.isReported = c.isReported || isReported
+}
+
+// closeAsReported marks the claim as finished, and records that the servers have the job's result.
+func (c *claim) closeAsReported() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.isClosed = true
+	c.isReported = true
 }
 
 // isCertainlyOwned reports whether the job is certain not to have been redelivered, given the queue's ack wait. That is
@@ -311,7 +318,7 @@ func (c *claim) attemptReport(ctx context.Context) (canRetry bool, err error) {
 	switch status := q.room.conn.Status(); status {
 	case Connected:
 	case Closed, Revoked:
-		c.close(false /* isReported */)
+		c.close()
 		return false, q.errConnectionEnded(status)
 	default:
 		return true, errors.New("the connection is " + string(status))
@@ -332,7 +339,7 @@ func (c *claim) attemptReport(ctx context.Context) (canRetry bool, err error) {
 		owned, err := c.checkOwnership(ctx)
 		switch {
 		case owned == ownershipJobUnknown && jobResult.kind == resultAck: // the queue that delivered the job is gone
-			c.close(true /* isReported */)
+			c.closeAsReported()
 			return false, nil
 		case c.maySend(jobResult, owned, isRetry):
 		case owned == ownershipUnknown: // the servers couldn't be asked
@@ -349,7 +356,7 @@ func (c *claim) attemptReport(ctx context.Context) (canRetry bool, err error) {
 	if err := c.send(ctx, jobResult); err != nil {
 		return c.classifyFailure(ctx, err)
 	}
-	c.close(true /* isReported */)
+	c.closeAsReported()
 	return false, nil
 }
 
@@ -385,7 +392,7 @@ func (c *claim) classifyFailure(ctx context.Context, failure error) (canRetry bo
 		return true, failure
 	}
 	if err := c.worker.queue.checkPermanentFailure(ctx); err != nil {
-		c.close(false /* isReported */)
+		c.close()
 		return false, err
 	}
 	return true, failure
@@ -395,7 +402,7 @@ func (c *claim) classifyFailure(ctx context.Context, failure error) (canRetry bo
 // Term is kept while the job is unfinished, and reported if the job is redelivered to this worker.
 func (c *claim) lateResultError(r result, owned ownership) error {
 	if r.kind == resultNak || owned.isOver() {
-		c.close(false /* isReported */)
+		c.close()
 	}
 	return bus.E(bus.Conflict, "the worker has lost contact for too long during job %d: %w", c.job.Seq, errLateResult)
 }
@@ -406,7 +413,7 @@ func (c *claim) lateResultError(r result, owned ownership) error {
 // It waits between attempts in one of two ways. After an ordinary failure, it backs off. If the result is late, meaning
 // that the job may have gone to another worker, it stands by in case the job comes back.
 func (c *claim) reportPendingResult(ctx context.Context) error {
-	defer c.close(false /* isReported */)
+	defer c.close()
 	for failures := 0; ; failures++ {
 		canRetry, err := c.attemptReport(ctx)
 		wait := backoffAfter(failures)
