@@ -50,7 +50,7 @@ var damageControls = []Control{
 	},
 	{
 		"stale-copy", "files that were replaced long ago are put back after a power cut",
-		[]Edit{{storeCheck + "/notice.go", "if n.AwaitsReplacement() && !n.Held && isSuperseded {", "if false && isSuperseded {"}},
+		[]Edit{{storeCheck + "/notice.go", "if result.isComplete || hasNewerSnapshot {", "if false && hasNewerSnapshot {"}},
 		[]Test{{Dir: storeCheck, Name: "TestReplacedFilesAreNeverPutBack"}},
 	},
 	{

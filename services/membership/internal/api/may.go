@@ -154,15 +154,15 @@ func checkPermission(who principal, act action, t target) error {
 		}
 		return authorizeRoomManagement(who, t, t.callerRole.Rank() > 0)
 	case forwardSave: // callers can save only their own forwarders, because the record contains their key
-		return authorizeRoomContent(who, t, true /* any role */)
+		return authorizeRoomContent(who, t)
 	case roomMessages: // messages are for members only; an admin has to join first, which the members see
-		return authorizeRoomContent(who, t, true /* any role */)
+		return authorizeRoomContent(who, t)
 	case queueSettings, queueSet, queueDelete: // these reveal no job, so an admin need not be in the room
 		return forbidUnless(who.role == bus.Admin, "only an admin may do this")
 	case queueShow:
-		return authorizeRoomContent(who, t, true /* any role */)
+		return authorizeRoomContent(who, t)
 	case queuePause, queueResume, queuePurge, queueRetry, queueDiscard, consumerList, consumerDelete:
-		if err := authorizeRoomContent(who, t, true /* any role */); err != nil {
+		if err := authorizeRoomContent(who, t); err != nil {
 			return err
 		}
 		return forbidUnless(t.callerRole == bus.Owner, "only an owner of the room may do this")
@@ -202,9 +202,12 @@ func checkPermission(who principal, act action, t target) error {
 		}
 		return authorizeRoomManagement(who, t, t.callerRole == bus.Owner)
 	case blobList, blobGet:
-		return authorizeRoomContent(who, t, t.callerRole.Rank() > 0)
+		return authorizeRoomContent(who, t)
 	case blobPut, blobDelete:
-		return authorizeRoomContent(who, t, t.callerRole.MayPublish())
+		if err := authorizeRoomContent(who, t); err != nil {
+			return err
+		}
+		return forbidUnless(t.callerRole.MayPublish(), "only a writer or an owner of the room may do this")
 	}
 	return bus.E(bus.Forbidden, "nobody may do this")
 }
@@ -243,9 +246,9 @@ func authorizeRoomManagement(user principal, t target, roleSuffices bool) error 
 }
 
 // authorizeRoomContent authorizes access to a room's messages or files. A non-member (whose role has rank 0) gets a
-// bus.NotFound error, even if they are an admin. A member is authorized if roleSuffices is true and the request stays
+// bus.NotFound error, even if they are an admin. A member with any role is authorized if the request stays
 // within any topics that they are limited to.
-func authorizeRoomContent(user principal, t target, roleSuffices bool) error {
+func authorizeRoomContent(user principal, t target) error {
 	switch {
 	case t.callerRole.Rank() == 0 && user.role.MayInspect() && t.roomExists:
 		// Admins and auditors can list all rooms, so this response reveals nothing.
@@ -261,7 +264,7 @@ func authorizeRoomContent(user principal, t target, roleSuffices bool) error {
 	case !t.topicLimits.Includes(&bus.TopicPermissions{Subscribe: t.readFilters}):
 		return bus.E(bus.Forbidden, "you may not read this topic of room %s", t.room).WithHint("unibusctl room members %s", t.room)
 	}
-	return forbidUnless(roleSuffices, "only a writer or an owner of the room may do this")
+	return nil
 }
 
 func roomNotFound(id bus.RoomID) error {

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -136,7 +135,10 @@ type deadLettersRequest struct {
 }
 
 func (r *deadLettersRequest) check(c *caller) error {
-	return cmp.Or(r.queuePath.check(c), r.Validate())
+	if err := r.queuePath.check(c); err != nil {
+		return err
+	}
+	return r.Validate()
 }
 
 // maxAuditedJobs is the most jobs that one audit log entry lists.

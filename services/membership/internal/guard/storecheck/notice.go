@@ -232,8 +232,15 @@ func (n DamageNotice) isAcceptedDamage(result *inspection) bool {
 // those files are obsolete and must never be restored. They are obsolete once the running replica has received all its
 // messages from a leader, or has moved on to a newer Raft snapshot.
 func (n DamageNotice) withoutObsoleteQuarantine(result *inspection) DamageNotice {
-	isSuperseded := result.isComplete || result.snapshot.index != n.Copy.Snapshot
-	if n.AwaitsReplacement() && !n.Held && isSuperseded { // a held replica isn't running, so nothing can have superseded its files
+	if !n.AwaitsReplacement() {
+		return n
+	}
+	if n.Held { // a held replica isn't running, so nothing can have superseded its files
+		return n
+	}
+
+	hasNewerSnapshot := result.snapshot.index != n.Copy.Snapshot
+	if result.isComplete || hasNewerSnapshot {
 		n.Copy = QuarantinedCopy{}
 	}
 	return n
@@ -246,14 +253,20 @@ func (n DamageNotice) withoutObsoleteQuarantine(result *inspection) DamageNotice
 // The first call records the group in the notice. If the stream is later deleted or recreated, the notice is reduced to
 // a warning. In all other cases it is returned unchanged.
 func (s *Store) noticeForGroup(notice DamageNotice, r *replica) DamageNotice {
-	switch {
-	case notice.State == "", notice.State == StateUnrepaired: // there is no notice, or no repair
-	case notice.Group == "" && r != nil: // the first call
-		notice.Group = r.Group
-	case notice.Group == "", // no group is recorded, and there is no replica to take it from
-		r != nil && r.Group == notice.Group: // it is the same stream
-	case r != nil, // recreated: the replica has a different group
-		notice.AwaitsReplacement() && !exists(filepath.Join(s.raftRoot(), notice.Group)): // deleted: no replica, and its Raft directory is gone
+	if notice.State == "" || notice.State == StateUnrepaired { // there is no notice, or no repair
+		return notice
+	}
+
+	if notice.Group == "" {
+		if r != nil {
+			notice.Group = r.Group
+		}
+		return notice
+	}
+
+	wasRecreated := r != nil && r.Group != notice.Group
+	wasDeleted := r == nil && notice.AwaitsReplacement() && !exists(filepath.Join(s.raftRoot(), notice.Group))
+	if wasRecreated || wasDeleted {
 		return notice.asWarningOnly()
 	}
 	return notice

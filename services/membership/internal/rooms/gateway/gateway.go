@@ -22,10 +22,11 @@ import (
 type Config struct {
 	View *lease.View
 	Node string
-	// Connect opens a connection to account BUS with the gateway's key. If once is true, it fails on the first error;
-	// otherwise the connection retries indefinitely.
-	Connect func(once bool) (*nats.Conn, error)
-	Limits  ConsumerLimits
+	// Connect opens a connection to account BUS with the gateway's key. The connection retries indefinitely.
+	Connect func() (*nats.Conn, error)
+	// ConnectOnce is like Connect, but fails on the first error.
+	ConnectOnce func() (*nats.Conn, error)
+	Limits      ConsumerLimits
 	// IsClockConfirmed reports whether the membership service of another node agrees with this node's clock.
 	IsClockConfirmed func() bool
 	// OnFenced is called when the recorder may store messages in a room again. It must not block.
@@ -140,7 +141,7 @@ func (g *Gateway) connect(ctx context.Context) bool {
 	}
 
 	for {
-		nc, err := g.cfg.Connect(false /* once */)
+		nc, err := g.cfg.Connect()
 		if err == nil {
 			g.nc = nc
 			close(g.opened)
@@ -202,7 +203,7 @@ const kickDelay = 300 * time.Millisecond
 // checkSetup tests, for `unibusctl doctor`, that the server and the auth services accept the gateway's key, and that
 // the server has the gateway's subject mappings.
 func (g *Gateway) checkSetup(ctx context.Context) error {
-	nc, err := g.cfg.Connect(true /* once */)
+	nc, err := g.cfg.ConnectOnce()
 	if err != nil {
 		return fmt.Errorf("it cannot connect: %w", err)
 	}
