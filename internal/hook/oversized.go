@@ -27,27 +27,34 @@ const (
 // The alert starts again when a further alert of the group begins to fire. It ends when all of them are resolved, or when
 // a notification of the group fits.
 func ReadOversized(body io.Reader) *Message {
+	decoder := newValueLimitedDecoder(body)
+	if open, _ := decoder.Token(); open != json.Delim('{') {
+		return nil
+	}
+
+	// Count the alerts instead of keeping them. If reading fails, go on with the part that was read.
 	var tally alertTally
 	payload := alertmanagerPayload{onAlert: tally.add}
+	readErr := payload.readFields(decoder)
 
-	source := &valueLimiter{r: body}
-	source.decoder = json.NewDecoder(source)
-	if open, _ := source.decoder.Token(); open != json.Delim('{') {
+	isRecognized := payload.hasGroupKey || payload.hasNamedAlert || payload.hasReceiver
+	if !payload.hasAlertList || !isRecognized {
 		return nil
 	}
-	isWhole := payload.readFields(source.decoder) == nil && payload.Unread == "" && payload.Omitted == 0
-	if !payload.hasAlertList || (!payload.hasGroupKey && !payload.hasNamedAlert && !payload.hasReceiver) {
-		return nil
-	}
+	sawAllAlerts := readErr == nil && payload.Unread == "" && payload.Omitted == 0
 
 	alert := newOmittedAlert(tally.describe())
 	alert.ID = payload.placeholderID()
-	alert.Firing = tally.firing > 0 || !isWhole // the unread part may contain a firing alert
+	alert.Firing = tally.firing > 0 || !sawAllAlerts // the unread part may contain a firing alert
 	alert.Since = tally.newestStart
 	if strings.HasPrefix(payload.From, "http") {
 		alert.Links = []string{bus.Truncate(singleLine(payload.From), maxDescriptionBytes)}
 	}
+	return oversizedMessage(alert)
+}
 
+// oversizedMessage returns the message that carries alert in place of an oversized notification.
+func oversizedMessage(alert Alert) *Message {
 	text := "RESOLVED " + alert.Says
 	if alert.Firing {
 		text = "FIRING " + alert.Says
@@ -84,6 +91,13 @@ func (t *alertTally) describe() string {
 		text += ", most recently " + t.newestName
 	}
 	return text + ". Look them up in Alertmanager, and set max_alerts there"
+}
+
+// newValueLimitedDecoder returns a decoder of r that fails at a value larger than maxValueBytes.
+func newValueLimitedDecoder(r io.Reader) *json.Decoder {
+	limiter := &valueLimiter{r: r}
+	limiter.decoder = json.NewDecoder(limiter)
+	return limiter.decoder
 }
 
 // valueLimiter is the input of decoder. It fails once the decoder has buffered more than maxValueBytes.

@@ -50,7 +50,7 @@ func UserDetail(s State, k bus.UserKey) (bus.UserDetail, error) {
 	return bus.UserDetail{
 		UserInfo: s.UserInfo(UserRevision{a.User, a.Revision}), Rooms: rooms,
 		EncryptionKey: a.User.EncryptionKey, RotatedTo: a.User.RotatedTo, GroupLimits: limits,
-		Invitations: s.Invitations(k), Consent: a.User.Consent.WithNonNilLists(), Grants: GrantInfos(a.User, s.Now, false /* includeEnded */),
+		Invitations: s.Invitations(k), Consent: a.User.Consent.WithNonNilLists(), Grants: GrantInfos(a.User, s.Now, CurrentGrants),
 	}, nil
 }
 
@@ -174,7 +174,7 @@ func Explain(s State, k bus.UserKey) (bus.AccessInfo, error) {
 
 	info := bus.AccessInfo{
 		User: s.UserInfo(UserRevision{userAccess.User, userAccess.Revision}), Admitted: admitted, Reason: reason, Rooms: userAccess.roomGrants(),
-		Publish: []bus.SubjectRule{}, Subscribe: []bus.SubjectRule{}, Grants: GrantInfos(userAccess.User, s.Now, false /* includeEnded */),
+		Publish: []bus.SubjectRule{}, Subscribe: []bus.SubjectRule{}, Grants: GrantInfos(userAccess.User, s.Now, CurrentGrants),
 	}
 
 	// An empty account means that the login leads to the rooms.

@@ -152,9 +152,9 @@ func (s State) UsersWithLogins() (users []record.User) {
 	return users
 }
 
-// indexLogins adds the user record e to the indexes of account grants, login tokens and workload logins. If add is
-// false, it removes the record instead.
-func (t *Table) indexLogins(e *entry, add bool) {
+// indexLogins adds the user record e to the indexes of account grants, login tokens and workload logins, or removes it.
+func (t *Table) indexLogins(e *entry, op indexOp) {
+	add := op == addToIndex
 	if e.user.Grants != nil || e.user.Tokens != nil || e.user.Workloads != nil {
 		setIf(t.withLogins, e.key, e, add)
 	}
@@ -166,9 +166,18 @@ func (t *Table) indexLogins(e *entry, add bool) {
 	}
 }
 
+// GrantScope selects the grants that GrantInfos lists.
+type GrantScope int
+
+const (
+	// CurrentGrants lists only the accounts that the user can use.
+	CurrentGrants GrantScope = iota
+	// CurrentAndEndedGrants also lists the user's last direct grant for each account that they can no longer use.
+	CurrentAndEndedGrants
+)
+
 // GrantInfos describes u's access to application accounts at now, with one entry for each account, sorted by account.
-// If includeEnded is true, it also lists u's last direct grant for each account that u can no longer use.
-func GrantInfos(u record.User, now time.Time, includeEnded bool) (infos []bus.GrantInfo) {
+func GrantInfos(u record.User, now time.Time, scope GrantScope) (infos []bus.GrantInfo) {
 	// add appends the API's description of one grant.
 	add := func(grant record.AccountGrant, hasEnded bool) {
 		info := bus.GrantInfo{
@@ -198,7 +207,7 @@ func GrantInfos(u record.User, now time.Time, includeEnded bool) (infos []bus.Gr
 			add(effective, false /* hasEnded */)
 		// The account can't be used any more. A stored grant can be followed by others as it expires, and At picks the
 		// one that was reached last.
-		case !ok && includeEnded && !stored.IsByGroup():
+		case !ok && scope == CurrentAndEndedGrants && !stored.IsByGroup():
 			add(stored.At(now), true /* hasEnded */)
 		}
 	}

@@ -11,11 +11,19 @@ import (
 // The lookups in this file use indexes, so their cost depends on the size of the result, not on the number of users and
 // members.
 
-// updateMemberIndexes keeps the Table's lookup structures in step with the membership e. If add is true, it enters e in
-// those that apply: the indexes of owners, invitations and temporary members, and the count of its room's permanent
-// members. If add is false, it takes e out of them. (setIf stores an entry if its last argument is true, and deletes it
-// otherwise.)
-func (t *Table) updateMemberIndexes(e *entry, add bool) {
+// indexOp says whether a record enters or leaves the Table's indexes.
+type indexOp int
+
+const (
+	addToIndex indexOp = iota
+	removeFromIndex
+)
+
+// updateMemberIndexes adds the membership e to the lookup structures that apply, or removes it from them: the indexes of
+// owners, invitations and temporary members, and the count of its room's permanent members. (setIf stores an entry if
+// its last argument is true, and deletes it otherwise.)
+func (t *Table) updateMemberIndexes(e *entry, op indexOp) {
+	add := op == addToIndex
 	membership := &e.member.fields
 
 	// Afterwards is the role that the member gets when a temporary role expires.
@@ -42,9 +50,9 @@ func (t *Table) updateMemberIndexes(e *entry, add bool) {
 	}
 }
 
-// indexUser adds the user record e to the indexes of single sign-on accounts, key rotations and logins. If add is
-// false, it removes the record instead.
-func (t *Table) indexUser(e *entry, add bool) {
+// indexUser adds the user record e to the indexes of single sign-on accounts, key rotations and logins, or removes it.
+func (t *Table) indexUser(e *entry, op indexOp) {
+	add := op == addToIndex
 	u := e.user
 
 	// Account is the user's single sign-on identity. Each index key ends with the record's own key, which makes it
@@ -55,7 +63,7 @@ func (t *Table) indexUser(e *entry, add bool) {
 	if u.Rotates != nil { // the old key that this one replaces
 		setIf(t.rotations, u.Rotates.Hex()+" "+string(u.Handle)+" "+e.key, e, add)
 	}
-	t.indexLogins(e, add)
+	t.indexLogins(e, op)
 }
 
 // setIf stores v under key if set is true, and otherwise deletes key.

@@ -379,13 +379,22 @@ func WithAdminExpiry(s State, u record.User, until *time.Time) record.User {
 	return u
 }
 
+// GroupPass selects one of the two passes in which a user's memberships follow their groups.
+type GroupPass int
+
+const (
+	// ReducingPass has the changes that lower or remove a role.
+	ReducingPass GroupPass = iota
+	// GrantingPass has all other changes.
+	GrantingPass
+)
+
 // GroupMembershipChanges returns the memberships to write so that u's rooms match their single sign-on groups, sorted
-// by room. The caller applies them in two passes: with reductions set, it returns only the changes that lower or remove
-// a role, and without, all the others.
+// by room. The caller applies them in two passes, and gets only the changes of the given one.
 //
 // Groups affect only the memberships that groups created. A manually granted role is kept, and a manually removed user
 // is not added again. A current or former member keeps their topic permissions.
-func GroupMembershipChanges(s State, u record.User, reductions bool) (changes []record.Membership) {
+func GroupMembershipChanges(s State, u record.User, pass GroupPass) (changes []record.Membership) {
 	// Account is the user's single sign-on identity. It must be from the current identity provider.
 	if u.Account == nil {
 		return nil
@@ -413,7 +422,7 @@ func GroupMembershipChanges(s State, u record.User, reductions bool) (changes []
 		current := transition.Current(s, id, u.Key)
 		updated, isChanged := transition.New(bus.SSOActor, s.Now).FollowGroups(current, roles[id])
 		isReduced := current.Status == bus.Present && roles[id].Rank() < current.PermanentRole().Rank()
-		if isChanged && isReduced == reductions {
+		if isChanged && isReduced == (pass == ReducingPass) {
 			changes = append(changes, updated)
 		}
 	}

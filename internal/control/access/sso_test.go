@@ -335,9 +335,9 @@ func TestGroupsChangeOnlyTheirOwnMemberships(t *testing.T) {
 			}
 		})
 		u, _, _ := s.State().User(s.ann)
-		for reduce, want := range map[bool]string{true: c.takes, false: c.gives} {
+		for pass, want := range map[access.GroupPass]string{access.ReducingPass: c.takes, access.GrantingPass: c.gives} {
 			var got []string
-			for _, m := range access.GroupMembershipChanges(s.State(), u, reduce) {
+			for _, m := range access.GroupMembershipChanges(s.State(), u, pass) {
 				text := string(m.Room) + " " + string(m.Role) + " " + string(m.Status)
 				if m.ExpiresAt != nil {
 					text = string(m.Room) + " " + string(m.Role) + " until 2027 then " + string(m.Afterwards)
@@ -348,7 +348,7 @@ func TestGroupsChangeOnlyTheirOwnMemberships(t *testing.T) {
 				got = append(got, text)
 			}
 			if strings.Join(got, ", ") != want {
-				t.Errorf("%s: takes %v: %q, not %q", name, reduce, got, want)
+				t.Errorf("%s: takes %v: %q, not %q", name, pass == access.ReducingPass, got, want)
 			}
 		}
 	}

@@ -253,10 +253,10 @@ func (t *Table) storeAndIndex(e *entry) {
 	case e.err != nil:
 		t.unreadable.Set(e.key, e)
 	case e.member != nil:
-		t.updateMemberIndexes(e, true /* add */)
+		t.updateMemberIndexes(e, addToIndex)
 	case e.user != nil:
 		t.usersByHandle.Set(indexKey, e)
-		t.indexUser(e, true /* add */)
+		t.indexUser(e, addToIndex)
 		t.indexReusableInviteUse(e)
 		if h := e.user.Hook; h != nil { // a webhook or read token is also looked up by room and by secret
 			t.hooks.Set(string(h.Room)+" "+e.key, e)
@@ -273,9 +273,9 @@ func (t *Table) removeFromIndexes(old *entry) {
 	t.unreadable.Delete(old.key)
 	switch {
 	case old.member != nil:
-		t.updateMemberIndexes(old, false /* add */)
+		t.updateMemberIndexes(old, removeFromIndex)
 	case old.user != nil:
-		t.indexUser(old, false /* add */)
+		t.indexUser(old, removeFromIndex)
 		t.unindexEnrollment(old)
 		t.usersByHandle.Delete(string(old.user.Handle) + " " + old.key)
 		if h := old.user.Hook; h != nil {

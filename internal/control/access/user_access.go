@@ -9,7 +9,7 @@ import (
 // in s, and the rest comes from u itself. It leaves Seen empty: see SeenBy.
 func UserAccess(s State, u record.User) bus.UserAccess {
 	_, revision, _ := s.User(u.Key)
-	out := bus.UserAccess{User: s.UserInfo(UserRevision{u, revision}), Grants: GrantInfos(u, s.Now, false /* includeEnded */)}
+	out := bus.UserAccess{User: s.UserInfo(UserRevision{u, revision}), Grants: GrantInfos(u, s.Now, CurrentGrants)}
 	if a, _ := s.Access(u.Key); a != nil { // an unreadable record gives no room
 		out.Rooms = a.roomGrants()
 	}

@@ -125,7 +125,7 @@ func (s leftoverSet) addPersonalInvite(invite bus.InviteInfo, now time.Time) {
 // addUser adds u's grants, valid login tokens and default account to the entries of their application accounts. The
 // single sign-on groups must have been added before.
 func (s leftoverSet) addUser(state access.State, u record.User) {
-	grants := access.GrantInfos(u, state.Now, true /* include ended grants */)
+	grants := access.GrantInfos(u, state.Now, access.CurrentAndEndedGrants)
 	for _, g := range grants {
 		switch leftovers := s.entry(g.Account); {
 		case g.Ended:

@@ -119,12 +119,17 @@ func (l *Live) Grants(_ context.Context, q bus.GrantQuery) ([]bus.GrantInfo, err
 	state := l.View.State()
 	users, err := usersWithLogins(state, q.User)
 
+	scope := access.CurrentGrants
+	if q.All {
+		scope = access.CurrentAndEndedGrants
+	}
+
 	grants := []bus.GrantInfo{}
 	for _, u := range users {
 		if u.Status == bus.Revoked && !q.All {
 			continue
 		}
-		for _, g := range access.GrantInfos(u, state.Now, q.All) {
+		for _, g := range access.GrantInfos(u, state.Now, scope) {
 			if q.Account == "" || g.Account == q.Account {
 				grants = append(grants, g)
 			}

@@ -97,22 +97,29 @@ type restorer struct {
 	report   RestoreReport
 }
 
-// originalsIn returns the blocks in a stored message as they were first written, and which log they are from. That is
-// own, unless a restore wrote the message.
-func (r *restorer) originalsIn(record stream.Record, own origin) (origin, []bus.AuditBlock) {
-	r.progress(len(record.Value))
-	if record.Key == r.target.prefix+RestoreChain {
-		if from, blocks, err := unpack(r.target, record.Value); err == nil {
-			return from, blocks
-		}
+// originalsIn returns the audit blocks in a stored message, as they were first written, and the log that they are from.
+//
+// An ordinary message is itself one block, from readFrom, the log in which the message was found. A message that an
+// earlier restore wrote packs blocks of another log, and names that log.
+func (r *restorer) originalsIn(record stream.Record, readFrom origin) (origin, []bus.AuditBlock) {
+	asOneBlock := []bus.AuditBlock{{Seq: record.Revision, Subject: record.Key, Data: record.Value}}
+	isFromRestore := record.Key == r.target.prefix+RestoreChain
+	if !isFromRestore {
+		return readFrom, asOneBlock
 	}
-	return own, []bus.AuditBlock{{Seq: record.Revision, Subject: record.Key, Data: record.Value}}
+
+	earlierLog, blocks, err := unpack(r.target, record.Value)
+	if err != nil { // treat a message that can't be unpacked like an ordinary one
+		return readFrom, asOneBlock
+	}
+	return earlierLog, blocks
 }
 
 // forEachSaved calls visit for each original block in the backup.
 func (r *restorer) forEachSaved(visit func(from origin, m bus.AuditBlock) error) error {
 	for i, log := range r.logs {
 		err := log.Records(func(record stream.Record) error {
+			r.progress(len(record.Value))
 			from, blocks := r.originalsIn(record, origin{Signer: log.Signer})
 			from.Run += "/" + strconv.Itoa(i) // there may be a gap between two backups
 			for _, m := range blocks {
@@ -141,6 +148,7 @@ func (r *restorer) findMissing(readPresent func(visit func(stream.Record)) error
 	}
 
 	err = readPresent(func(record stream.Record) {
+		r.progress(len(record.Value))
 		_, blocks := r.originalsIn(record, origin{})
 		for _, m := range blocks {
 			delete(r.missing, idOf(m))

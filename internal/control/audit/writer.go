@@ -274,25 +274,25 @@ func (w *Writer) queueAsyncLocked(e bus.AuditEntry, now time.Time) {
 	}
 	w.queuedAsync++
 	w.queue = append(w.queue, queuedEntry{entry: e})
-	w.scheduleFlushLocked(now, w.queuedAsync == maxBlockEntries /* wakeNow */)
+	w.scheduleFlushLocked(now)
+	if w.queuedAsync == maxBlockEntries { // a full block is queued, so the write loop must not wait
+		w.wakeWriter()
+	}
 }
 
 // dropLocked adds n to the count of dropped entries, which the next block reports. The caller must hold w.mu.
 func (w *Writer) dropLocked(n uint64, now time.Time) {
 	w.totalDropped.Add(n)
 	w.dropped += n
-	w.scheduleFlushLocked(now, false /* wakeNow */)
+	w.scheduleFlushLocked(now)
 }
 
 // scheduleFlushLocked starts the delay after which queued asynchronous entries are written, unless it is already
-// running. Pass wakeNow if a full block is queued, so that the write loop doesn't wait. The caller must hold w.mu.
-func (w *Writer) scheduleFlushLocked(now time.Time, wakeNow bool) {
+// running. The caller must hold w.mu.
+func (w *Writer) scheduleFlushLocked(now time.Time) {
 	if w.asyncPendingSince.IsZero() {
 		w.asyncPendingSince = now
-		wakeNow = true // the write loop must shorten its sleep
-	}
-	if wakeNow {
-		w.wakeWriter()
+		w.wakeWriter() // the write loop must shorten its sleep
 	}
 }
 

@@ -52,14 +52,25 @@ type serverClient struct {
 }
 
 // nodeNames returns the names of all nodes whose servers must respond to a query. The list is cached for nodeCacheTTL.
-func (s *serverClient) nodeNames(ctx context.Context, skipCache bool) ([]string, error) {
+func (s *serverClient) nodeNames(ctx context.Context) ([]string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if !skipCache && s.nodes != nil && s.now().Sub(s.nodesFetchedAt) < nodeCacheTTL {
+	if s.nodes != nil && s.now().Sub(s.nodesFetchedAt) < nodeCacheTTL {
 		return s.nodes, nil
 	}
+	return s.refreshNodesLocked(ctx)
+}
 
+// freshNodeNames is like nodeNames, but doesn't use the cached list.
+func (s *serverClient) freshNodeNames(ctx context.Context) ([]string, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.refreshNodesLocked(ctx)
+}
+
+// refreshNodesLocked fetches the names of the nodes and caches them. The caller must hold s.mu.
+func (s *serverClient) refreshNodesLocked(ctx context.Context) ([]string, error) {
 	nodes, err := s.fetchNodes(ctx)
 	if err != nil {
 		return nil, err
@@ -111,7 +122,7 @@ func chooseSweepTimeout(acks lease.Proven, nodes []string) time.Duration {
 func (s *serverClient) listConnections(
 	ctx context.Context, user bus.UserKey, onlyNode string, timeout time.Duration, leafAccounts ...bus.AppAccount,
 ) (sys.ConnectionLists, error) {
-	nodesToAsk, err := s.nodeNames(ctx, false /* skipCache */)
+	nodesToAsk, err := s.nodeNames(ctx)
 	if err != nil {
 		return sys.ConnectionLists{}, err
 	}
@@ -133,7 +144,7 @@ func (s *serverClient) listConnections(
 
 	// A node that didn't respond may have been removed from the cluster since the names were cached.
 	if len(lists.Missing) > 0 {
-		if current, err := s.nodeNames(ctx, true /* skipCache */); err == nil {
+		if current, err := s.freshNodeNames(ctx); err == nil {
 			lists.Missing = slices.DeleteFunc(lists.Missing, func(n string) bool { return !slices.Contains(current, n) })
 		}
 	}

@@ -130,7 +130,7 @@ func (a *Attempt) sweepServers(ctx context.Context, res *Result, users []bus.Use
 // listForSweep asks every server for the connections of users, and possibly of others. It also returns how long to wait
 // for a server, which depends on the acknowledgements of the change in proven.
 func (a *Attempt) listForSweep(ctx context.Context, users []bus.UserKey, proven lease.Proven) (sys.ConnectionLists, time.Duration, error) {
-	nodes, err := a.servers.nodeNames(ctx, false /* skipCache */)
+	nodes, err := a.servers.nodeNames(ctx)
 	if err != nil {
 		return sys.ConnectionLists{}, 0, err
 	}

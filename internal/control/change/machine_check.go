@@ -1,7 +1,6 @@
 package change
 
 import (
-	"cmp"
 	"encoding/json"
 
 	"unibus.internal/bus"
@@ -40,7 +39,7 @@ func CheckMachineSetup(state access.State, caller Caller, setup bus.MachineSetup
 		return err
 	}
 	for _, account := range setup.Accounts {
-		grant := requested.WithDefaults(account, access.GrantInfos(user, state.Now, true /* includeEnded */)...)
+		grant := requested.WithDefaults(account, access.GrantInfos(user, state.Now, access.CurrentAndEndedGrants)...)
 
 		// The hint of grantAccount's error would be a command for a user who doesn't exist yet.
 		if !setup.Replace {
@@ -117,13 +116,19 @@ func planMachineUser(state access.State, caller Caller, setup bus.MachineSetup) 
 	}
 	afterPatch := applyUserPatch(afterRegistration, patch, state)
 
-	return afterPatch, cmp.Or(
-		patch.Validate(state.Now),
-		mayChangeUser(state, caller, record.User{}, afterRegistration), // step 1: from no user to the registered one
-		checkRoleNotOverriddenByGroup(state, afterRegistration, patch),
-		checkLastAdmin(state, afterRegistration, afterPatch),
-		mayChangeUser(state, caller, afterRegistration, afterPatch), // step 2
-	)
+	if err := patch.Validate(state.Now); err != nil {
+		return afterPatch, err
+	}
+	if err := mayChangeUser(state, caller, record.User{}, afterRegistration); err != nil { // step 1: from no user to the registered one
+		return afterPatch, err
+	}
+	if err := checkRoleNotOverriddenByGroup(state, afterRegistration, patch); err != nil {
+		return afterPatch, err
+	}
+	if err := checkLastAdmin(state, afterRegistration, afterPatch); err != nil {
+		return afterPatch, err
+	}
+	return afterPatch, mayChangeUser(state, caller, afterRegistration, afterPatch) // step 2
 }
 
 // draft is a scratch copy of the records of one user and of an admin, on which changes can be tried without storing

@@ -126,6 +126,6 @@ func lastingAccessAt(state access.State, k bus.UserKey, at time.Time) bus.UserAc
 	u, _, _ := state.User(k)
 	userAccess := userAccessIn(state, k)
 	userAccess.User.ExpiresAt = userAccess.User.FixedExpiry()
-	userAccess.Grants = access.GrantInfos(u, at, false /* includeEnded */)
+	userAccess.Grants = access.GrantInfos(u, at, access.CurrentGrants)
 	return userAccess
 }

@@ -223,5 +223,5 @@ func ssoUsersAmong(state access.State, keys []bus.UserKey) (users []record.User)
 // present or earlier grant for account, or else from the defaults. user is a username or a key.
 func WithGrantDefaults(state access.State, account bus.AppAccount, user string, request bus.GrantChange) bus.GrantChange {
 	u, _, _ := state.Find(user)
-	return request.WithDefaults(account, access.GrantInfos(u, state.Now, true /* includeEnded */)...)
+	return request.WithDefaults(account, access.GrantInfos(u, state.Now, access.CurrentAndEndedGrants)...)
 }

@@ -1,7 +1,6 @@
 package change
 
 import (
-	"cmp"
 	"time"
 
 	"unibus.internal/bus"
@@ -17,8 +16,10 @@ import (
 // GrantAccount would reject it.
 func (s *Store) PreviewGrant(account bus.AppAccount, userKey bus.UserKey, request bus.GrantChange) (bus.AccessPreview, error) {
 	state := s.State()
-	_, accountErr := bus.ParseAppAccount(string(account))
-	if err := cmp.Or(accountErr, request.Validate(state.Now)); err != nil {
+	if _, err := bus.ParseAppAccount(string(account)); err != nil {
+		return bus.AccessPreview{}, err
+	}
+	if err := request.Validate(state.Now); err != nil {
 		return bus.AccessPreview{}, err
 	}
 	user, _, ok := state.User(userKey)
@@ -83,7 +84,13 @@ func (s *Store) PreviewMember(id bus.RoomID, userKey bus.UserKey, grant bus.Memb
 
 // planMembership makes the checks of Store.AdmitMember, and returns the membership that it would write.
 func planMembership(state access.State, grant grantCommand) (next record.Membership, err error) {
-	if err := cmp.Or(grant.Validate(state.Now), requireActiveRoom(state, grant.room), requireUserCanJoinRooms(state, grant.user)); err != nil {
+	if err := grant.Validate(state.Now); err != nil {
+		return next, err
+	}
+	if err := requireActiveRoom(state, grant.room); err != nil {
+		return next, err
+	}
+	if err := requireUserCanJoinRooms(state, grant.user); err != nil {
 		return next, err
 	}
 	if grant.Asked { // the grant approves an access request

@@ -74,7 +74,7 @@ func SignIn(ctx context.Context, s *Store, token access.Token, key bus.UserKey, 
 	// provider depends on how many other users have just had the same. That count is reliable only in the write of the
 	// user record, whose compare-and-set covers all user records.
 	if token.Groups != nil {
-		if err := writer.reconcileRooms(ctx, key, admission.User.Account, true /* reduce */); err != nil {
+		if err := writer.reconcileRooms(ctx, key, admission.User.Account, access.ReducingPass); err != nil {
 			return Result{}, err
 		}
 	}
@@ -142,12 +142,12 @@ func (w ssoWriter) storeSignIn(ctx context.Context, token access.Token, key bus.
 
 // removeUngrantedRooms takes from user k the permissions in rooms that their stored groups no longer grant.
 func (w ssoWriter) removeUngrantedRooms(ctx context.Context, k bus.UserKey) error {
-	return w.reconcileRooms(ctx, k, nil /* stored identity */, true /* reduce */)
+	return w.reconcileRooms(ctx, k, nil /* stored identity */, access.ReducingPass)
 }
 
 // addGrantedRooms makes the changes of user k's memberships that their stored groups call for, and that remove nothing.
 func (w ssoWriter) addGrantedRooms(ctx context.Context, k bus.UserKey) error {
-	return w.reconcileRooms(ctx, k, nil /* stored identity */, false /* reduce */)
+	return w.reconcileRooms(ctx, k, nil /* stored identity */, access.GrantingPass)
 }
 
 // registerUser registers the key of a user who signs in for the first time, under the username handle, and adds them to
@@ -189,18 +189,17 @@ func (w ssoWriter) registerUser(ctx context.Context, token access.Token, key bus
 	return res, w.addGrantedRooms(ctx, key)
 }
 
-// reconcileRooms brings user k's memberships in line with their single sign-on groups. If reduce is true, it makes only
-// the changes that remove a permission; otherwise it makes all the others. pending is the SSO identity that is about to
-// be stored for the user, or nil to use the stored one.
-func (w ssoWriter) reconcileRooms(ctx context.Context, k bus.UserKey, pending *bus.Account, reduce bool) error {
+// reconcileRooms brings user k's memberships in line with their single sign-on groups. It makes only the changes of
+// the given pass. pending is the SSO identity that is about to be stored for the user, or nil to use the stored one.
+func (w ssoWriter) reconcileRooms(ctx context.Context, k bus.UserKey, pending *bus.Account, pass access.GroupPass) error {
 	state := w.store.core.State()
-	changes := access.GroupMembershipChanges(state, userWithIdentity(state, k, pending), reduce)
+	changes := access.GroupMembershipChanges(state, userWithIdentity(state, k, pending), pass)
 
 	// Handle the rooms concurrently, because each removal closes connections, which is slow.
 	errs := make([]error, len(changes))
 	var wg sync.WaitGroup
 	for i, m := range changes {
-		wg.Go(func() { errs[i] = w.reconcileRoom(ctx, k, pending, m.Room, reduce) })
+		wg.Go(func() { errs[i] = w.reconcileRoom(ctx, k, pending, m.Room, pass) })
 	}
 	wg.Wait()
 	return cmp.Or(errs...)
@@ -215,11 +214,11 @@ func userWithIdentity(state access.State, k bus.UserKey, pending *bus.Account) r
 	return u
 }
 
-// reconcileRoom brings user k's membership of room id in line with their single sign-on groups. If reduce is true, it
+// reconcileRoom brings user k's membership of room id in line with their single sign-on groups. In the reducing pass, it
 // makes only a change that removes a permission, and closes the connections that still have it. Otherwise it makes only
 // other changes. pending is the user's identity and groups as they are about to be stored, or nil to use the stored
 // ones.
-func (w ssoWriter) reconcileRoom(ctx context.Context, k bus.UserKey, pending *bus.Account, id bus.RoomID, reduce bool) error {
+func (w ssoWriter) reconcileRoom(ctx context.Context, k bus.UserKey, pending *bus.Account, id bus.RoomID, pass access.GroupPass) error {
 	_, err := w.store.withRetry(ctx, access.MemberKey(id, k), func(a *Attempt) (Result, error) {
 		_, cond := a.beginMembershipWrite(ctx, id, k)
 
@@ -242,7 +241,7 @@ func (w ssoWriter) reconcileRoom(ctx context.Context, k bus.UserKey, pending *bu
 
 		// Work the change out again on each attempt, so that nothing is written that a newer token or provider has
 		// withdrawn.
-		changes := access.GroupMembershipChanges(state, user, reduce)
+		changes := access.GroupMembershipChanges(state, user, pass)
 		i := slices.IndexFunc(changes, func(m record.Membership) bool { return m.Room == id })
 		if i < 0 {
 			return Result{}, nil
@@ -257,7 +256,7 @@ func (w ssoWriter) reconcileRoom(ctx context.Context, k bus.UserKey, pending *bu
 		}
 
 		res, err := a.putMembership(ctx, changes[i], cond, releaseHold)
-		if !reduce {
+		if pass == access.GrantingPass {
 			return res, err
 		}
 		return a.closeStaleConnections(ctx, res, err, k)

@@ -241,7 +241,7 @@ func (s *search) take(was story, words string, e accesstest.GrantEvent) (story, 
 	if lasting := is.alone[forGood-1]; lasting != 0 {
 		is.former = lasting
 	}
-	if shown := s.show(rules.GrantInfos(u, is.now, false), is.now); shown != is.minted {
+	if shown := s.show(rules.GrantInfos(u, is.now, rules.CurrentGrants), is.now); shown != is.minted {
 		s.fail(is, "shown is %v, and minted %v", shown, is.minted)
 	}
 	return is, nil
@@ -442,7 +442,7 @@ func (s *search) exportAndApply(was story) story {
 	h := was.user.Handle
 	cluster := newShop()
 	cluster.user(h).SignPub = was.user.Key
-	cluster.Now, cluster.Grants = was.now, rules.GrantInfos(was.user, was.now, false)
+	cluster.Now, cluster.Grants = was.now, rules.GrantInfos(was.user, was.now, rules.CurrentGrants)
 	is := was
 	is.path += "; export and apply"
 	text, err := Export(cluster.State).Bytes()
