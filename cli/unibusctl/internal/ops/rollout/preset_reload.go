@@ -51,10 +51,13 @@ func (r *Rollout) reloadStaged(ctx context.Context, s Step, load *serverLoad) er
 
 // waitAfterReload waits for the preset's gate after a node has reloaded.
 func (r *Rollout) waitAfterReload(ctx context.Context, load *serverLoad) error {
-	if r.facts.preset.gate == allHealthy {
-		return r.waitUntilHealthyAfter(ctx, load)
+	if r.facts.preset.gate != allHealthy {
+		return pollUntilOK(ctx, recoveryTimeout, r.Reach.AllReady)
 	}
-	return pollUntilOK(ctx, recoveryTimeout, r.Reach.AllReady)
+	if err := r.waitUntilHealthyAfter(ctx, load); err != nil {
+		return err
+	}
+	return r.checkCertificatesLoaded(ctx, load.host) // the configuration's digest doesn't cover them
 }
 
 // observation is what the servers report before a reload.
