@@ -110,7 +110,7 @@ func (r *Rollout) runRounds(ctx context.Context, steps []Step, withheld Withheld
 	}
 	var reloads []Step
 	for _, s := range steps {
-		reloads = append(reloads, Step{Node: s.Node, Reload: true})
+		reloads = append(reloads, Step{Node: s.Node, Reload: !s.Behind, Behind: s.Behind})
 	}
 	return r.runRound(ctx, reloads)
 }
