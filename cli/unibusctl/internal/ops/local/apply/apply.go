@@ -48,12 +48,20 @@ func Files(ctx context.Context, c *local.Cluster) (hasChanged bool, err error) {
 	return true, audit(ctx, c, changes, func() error { return d.run(ctx, r) })
 }
 
-// Restart restarts the processes of one node, and waits until its nats-server accepts connections. If the node is
-// serving, it first waits until the cluster can do without it.
+// Restart restarts the processes of one node, and waits until its nats-server accepts connections. Unless the node is
+// failing or its server is stopped, the cluster must be able to do without it.
 func Restart(ctx context.Context, c *local.Cluster, node string) error {
 	n, err := c.CheckRestart(ctx, node)
 	if err != nil {
 		return err
+	}
+	if !c.IsRunning(node, local.NATSServer) || c.IsFailing(ctx, n) {
+		return c.Restart(ctx, node)
+	}
+
+	if stopped := stoppedServers(c); len(stopped) > 0 { // waiting wouldn't help
+		return bus.E(bus.Unavailable, "nothing was stopped, because the cluster would lose its quorum: the server of %s is down", stopped[0]).
+			WithHint("%s", bus.ShellLiteral(c.StartCommand()))
 	}
 	if c.IsServing(ctx, n) {
 		if err := waitForOthers(ctx, c, node); err != nil {
@@ -65,11 +73,6 @@ func Restart(ctx context.Context, c *local.Cluster, node string) error {
 
 // waitForOthers waits until all nodes except the named one pass the readiness check.
 func waitForOthers(ctx context.Context, c *local.Cluster, node string) error {
-	if stopped := stoppedServers(c); len(stopped) > 0 { // waiting wouldn't help
-		return bus.E(bus.Unavailable, "nothing was stopped, because the cluster would lose its quorum: the server of %s is down", stopped[0]).
-			WithHint("%s", bus.ShellLiteral(c.StartCommand()))
-	}
-
 	g := newGate(c, c.Console)
 	g.HasNoUsers = hasNoUsers(ctx, c)
 	g.ToleratesDamage = true // a restart is one way to repair a node
