@@ -42,6 +42,7 @@ type Options struct {
 	HasNoUsers        bool // the readiness check passes without testing logins, because the cluster is empty
 	ToleratesDamage   bool // the readiness check passes although nodes report corrupt replicas
 	IgnoresIncomplete bool // a node may be stopped although it has the only complete copy of a stream
+	LacksIgnoreFlag   bool // the command can't set IgnoresIncomplete, so hints must not suggest that
 }
 
 // Gate runs the readiness check (the "gate"), which decides whether the cluster is healthy enough to take the

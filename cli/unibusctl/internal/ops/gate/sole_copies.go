@@ -31,16 +31,25 @@ func (g *Gate) CheckSafeToStop(ctx context.Context, names ...string) error {
 	if g.IgnoresIncomplete {
 		return nil
 	}
+	if g.LacksIgnoreFlag {
+		return g.CheckSoleCopies(ctx, names, "" /* overrideFlag */)
+	}
 	return g.CheckSoleCopies(ctx, names, "--"+IgnoreIncompleteFlag)
 }
 
 // CheckSoleCopies returns an error if one of the named nodes has the only complete copy of an application stream, or if
-// that can't be determined. overrideFlag is the flag that the error suggests for skipping the check.
+// that can't be determined. overrideFlag is the flag that the error suggests for skipping the check, if any.
 func (g *Gate) CheckSoleCopies(ctx context.Context, names []string, overrideFlag string) error {
+	var orSkip, orAccept string
+	if overrideFlag != "" {
+		orSkip = ", or skip this check with " + overrideFlag
+		orAccept = ". To accept the loss instead, add " + overrideFlag
+	}
+
 	soleCopies, err := g.findSoleCopies(ctx, names)
 	if err != nil {
 		return bus.E(bus.Unavailable, "cannot tell whether a node has the only complete copy of a stream: %w", err).
-			WithHint("run the command again, or skip this check with %s", bus.ShellLiteral(overrideFlag))
+			WithHint("run the command again%s", bus.ShellLiteral(orSkip))
 	}
 	if len(soleCopies) == 0 {
 		return nil
@@ -50,8 +59,8 @@ func (g *Gate) CheckSoleCopies(ctx context.Context, names []string, overrideFlag
 	peers := g.Without(d.Holder).NodeNames()
 	return bus.E(bus.Unavailable, "node %s has the only complete copy of %s, so consumers would skip messages while it is down (%s)",
 		d.Holder, d.Stream, d.Found).
-		WithHint("unibusctl cluster refill %s --stream %s --from %s; then the same for %s. To accept the loss instead, add %s",
-			peers[0], d.Stream, d.Holder, peers[1], bus.ShellLiteral(overrideFlag))
+		WithHint("unibusctl cluster refill %s --stream %s --from %s; then the same for %s%s",
+			peers[0], d.Stream, d.Holder, peers[1], bus.ShellLiteral(orAccept))
 }
 
 // findSoleCopies looks for application streams in which one of the nodes in holders has messages that both other

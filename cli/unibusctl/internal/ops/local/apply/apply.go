@@ -3,7 +3,6 @@ package apply
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -77,7 +76,9 @@ func waitForOthers(ctx context.Context, c *local.Cluster, node string) error {
 	g.HasNoUsers = hasNoUsers(ctx, c)
 	g.ToleratesDamage = true // a restart is one way to repair a node
 	if err := g.WaitUntilHealthy(ctx, node); err != nil {
-		return fmt.Errorf("nothing was stopped: %w", err)
+		return bus.E(bus.CodeOf(err), "nothing was stopped: %w", err).
+			WithHint("%s. If the restart is meant to fix that, stop the whole cluster and start it again, beginning with: %s",
+				c.WithDir("unibusctl local status"), c.WithDir("unibusctl local down"))
 	}
 	return nil
 }
@@ -149,6 +150,9 @@ func (d *driver) withRewrittenHint(err error) error {
 		return err
 	}
 	hint := d.RewriteHint("" /* node */, busErr.Hint)
+	if busErr.Code == bus.Unavailable { // the change may be what the cluster needs to pass the readiness check
+		hint += ". To make the change while the cluster is stopped, first run: " + string(d.WithDir("unibusctl local down"))
+	}
 	return &clierr.OutcomeError{Err: bus.E(busErr.Code, "%w", err).WithHint("%s", bus.ShellLiteral(hint))}
 }
 
@@ -198,6 +202,7 @@ func endpoints(c *local.Cluster) nodes.Reach {
 
 func newGate(c *local.Cluster, console dialog.Console) *gate.Gate {
 	o := gate.Options{Endpoints: endpoints(c), Live: c.Live, Access: remote.Access{Local: c.Dir}, GateTimeout: c.Invoked().Timeout}
+	o.LacksIgnoreFlag = true
 	return gate.New(console, o, overLoopback(c.Inventory))
 }
 
