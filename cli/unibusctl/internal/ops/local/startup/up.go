@@ -215,6 +215,10 @@ func (s *starter) applyChanges(ctx context.Context) (hasChanged bool, err error)
 		s.rejections = slices.Insert(s.rejections, 0, err)
 		return hasChanged, nil
 	}
+	if err != nil && !hasChanged && len(s.ListStartRefusals()) > 0 { // the refusal is the error, because it has to be fixed first
+		s.Warn(err)
+		return false, nil
+	}
 	return hasChanged, err
 }
 
