@@ -15,7 +15,7 @@ var separateAccountControls = []Control{
 	},
 	{
 		"recreated-account-by-rollback", "a rollback brings a removed account back unchecked",
-		[]Edit{{ctlDir + "/internal/ops/deploy/rollback.go", "r.unsafeErr = r.checkReturningAccounts(ctx, response)", "_ = r.checkReturningAccounts"}},
+		[]Edit{{ctlDir + "/internal/ops/deploy/rollback.go", "return r.checkReturningAccounts(ctx, entries)", "return nil"}},
 		[]Test{{Dir: ctlDir + "/internal/ops/deploy", Name: "TestRollbackChecksAReturningAccount", WantMessage: "returned unchecked"}},
 	},
 	{

@@ -45,7 +45,7 @@ func (s *Supervisor) Check(ctx context.Context, line string, environ []string) e
 		return nil
 	}
 	c.dir = dir
-	if err := c.checkProgram(ctx, words[0], true /* checkInterpreter */); err != nil {
+	if err := c.checkProgram(ctx, words[0]); err != nil {
 		return err
 	}
 
@@ -53,7 +53,7 @@ func (s *Supervisor) Check(ctx context.Context, line string, environ []string) e
 	isShell := words[0] == "sh" || words[0] == "bash"
 	if isShell && len(words) > 1 && !strings.HasPrefix(words[1], "-") {
 		_, err := os.Stat(c.path(words[1]))
-		if errors.Is(err, fs.ErrNotExist) && c.checkProgram(ctx, words[1], false /* checkInterpreter */) != nil { // bash also searches PATH
+		if errors.Is(err, fs.ErrNotExist) && !c.isRunnable(ctx, words[1]) { // bash also searches PATH
 			return fmt.Errorf("%s is not found", words[1])
 		}
 	}
@@ -97,9 +97,28 @@ func (c checker) runProbe(ctx context.Context, line string) (answer string, ok b
 	return "", false, &StartError{err}
 }
 
-// checkProgram returns an error if the program called name cannot be run. With checkInterpreter, it also checks the
-// interpreter in the program's #! line.
-func (c checker) checkProgram(ctx context.Context, name string, checkInterpreter bool) error {
+// checkProgram returns an error if the program called name, or the interpreter in its #! line, cannot be run.
+func (c checker) checkProgram(ctx context.Context, name string) error {
+	path, err := c.findExecutable(ctx, name)
+	if err != nil || path == "" {
+		return err
+	}
+	for _, interpreter := range readInterpreters(path) {
+		if _, err := c.findExecutable(ctx, interpreter); err != nil {
+			return fmt.Errorf("the interpreter of %s: %w", name, err)
+		}
+	}
+	return nil
+}
+
+func (c checker) isRunnable(ctx context.Context, name string) bool {
+	_, err := c.findExecutable(ctx, name)
+	return err == nil
+}
+
+// findExecutable returns the path of the program called name, or an error if it is missing or not executable. A builtin
+// or keyword of the shell has no path.
+func (c checker) findExecutable(ctx context.Context, name string) (string, error) {
 	path := c.path(name)
 
 	// Let the shell resolve a bare name, using the command's own PATH.
@@ -107,31 +126,22 @@ func (c checker) checkProgram(ctx context.Context, name string, checkInterpreter
 		resolved, ok, err := c.runProbe(ctx, "cd "+shellQuote(c.path("."))+" >/dev/null; command -v "+shellQuote(name)+" || exit 1")
 		switch {
 		case err != nil:
-			return err
+			return "", err
 		case !ok:
-			return fmt.Errorf("%q is not found", name)
+			return "", fmt.Errorf("%q is not found", name)
 		case !filepath.IsAbs(resolved): // a builtin or keyword
-			return nil
+			return "", nil
 		}
 		path = resolved
 	}
 
 	switch info, err := os.Stat(path); {
 	case errors.Is(err, fs.ErrNotExist):
-		return fmt.Errorf("%q is not found", name)
+		return "", fmt.Errorf("%q is not found", name)
 	case errors.Is(err, fs.ErrPermission), err == nil && !isExecutable(path, info):
-		return fmt.Errorf("%q is not executable", name)
+		return "", fmt.Errorf("%q is not executable", name)
 	}
-
-	if !checkInterpreter {
-		return nil
-	}
-	for _, interpreter := range readInterpreters(path) {
-		if err := c.checkProgram(ctx, interpreter, false /* checkInterpreter */); err != nil {
-			return fmt.Errorf("the interpreter of %s: %w", name, err)
-		}
-	}
-	return nil
+	return path, nil
 }
 
 // isExecutable reports whether the file at path may be executed. If that can't be determined, it returns true.

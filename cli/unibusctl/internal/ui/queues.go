@@ -47,17 +47,17 @@ func worstQueueProblem(q bus.QueueStatus, now time.Time) finding {
 
 	switch {
 	case q.LostAt != nil && now.Sub(*q.LostAt) < lostJobsPeriod:
-		return finding{"lost jobs", fmt.Sprintf("has lost %d of its jobs to the retention of its room", q.LostJobs), true /* is an error */, 5 /* weight */}
+		return finding{Label: "lost jobs", Text: fmt.Sprintf("has lost %d of its jobs to the retention of its room", q.LostJobs), IsBad: true, weight: 5}
 	case q.DeadLetters > 0:
-		return finding{"failed jobs", "has " + wording.Pluralize(q.DeadLetters, "dead letter"), true /* is an error */, 4 /* weight */}
+		return finding{Label: "failed jobs", Text: "has " + wording.Pluralize(q.DeadLetters, "dead letter"), IsBad: true, weight: 4}
 	// A pause is deliberate, so it weighs least. It is still checked before the next two cases, because it would
 	// explain them.
 	case q.Paused:
-		return finding{"paused", "is paused, with " + waiting, false /* only a warning */, 1 /* weight */}
+		return finding{Label: "paused", Text: "is paused, with " + waiting, weight: 1}
 	case needsWorker(q, now):
-		return finding{"no worker", "has " + waiting + ", and no worker", false /* only a warning */, 3 /* weight */}
+		return finding{Label: "no worker", Text: "has " + waiting + ", and no worker", weight: 3}
 	case oldestJobAge >= behindAfter:
-		return finding{"behind", "is behind, with " + waiting, false /* only a warning */, 2 /* weight */}
+		return finding{Label: "behind", Text: "is behind, with " + waiting, weight: 2}
 	}
 	return finding{}
 }

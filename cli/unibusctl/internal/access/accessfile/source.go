@@ -1,7 +1,6 @@
 package accessfile
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -51,7 +50,10 @@ func ParseNamed(name string, r io.Reader) (File, error) {
 	// If parsing succeeded, or failed with an error other than a bus.Error, there are no line numbers to rewrite.
 	if !isParseErr {
 		f.source = &source{name: name, root: root}
-		return f, cmp.Or(err, f.readKeyFiles(filepath.Dir(name)))
+		if err != nil {
+			return f, err
+		}
+		return f, f.readKeyFiles(filepath.Dir(name))
 	}
 
 	// Rewrite each "line N:" as "NAME:N:". A $ in the name must be escaped in the replacement. The message's standard

@@ -1,7 +1,6 @@
 package accessfile
 
 import (
-	"cmp"
 	"maps"
 	"path/filepath"
 	"slices"
@@ -42,8 +41,11 @@ func (w WorkloadLogin) Rule() (r bus.WorkloadRule, err error) {
 	}
 	if w.MaxSession != "" {
 		r.MaxSessionSeconds, err = parseSeconds(w.MaxSession)
+		if err != nil {
+			return r, err
+		}
 	}
-	return r, cmp.Or(err, r.Validate())
+	return r, r.Validate()
 }
 
 // MentionsWorkloads reports whether f has issuers or workload logins, which need Version3.

@@ -39,19 +39,25 @@ func topicsFor(role bus.RoomRole, topics *bus.TopicPermissions) *bus.TopicPermis
 	return &bus.TopicPermissions{Subscribe: topics.Subscribe}
 }
 
-// withGroupRole returns m, a membership from single sign-on groups, as it is once the groups give role. An empty role
-// means that they no longer give the room.
-func (m activeMembership) withGroupRole(role bus.RoomRole) activeMembership {
-	if m.Topics != nil && role == bus.Owner { // an owner cannot be limited
+// withGroupRole predicts how m, a membership that comes from single sign-on groups, changes when the groups give
+// groupRole instead. groupRole is empty if they no longer give the room.
+func (m activeMembership) withGroupRole(groupRole bus.RoomRole) activeMembership {
+	// An owner cannot be limited to topics, so a member with such limits becomes only a writer.
+	role := groupRole
+	hasTopicLimits := m.Topics != nil
+	if hasTopicLimits && groupRole == bus.Owner {
 		role = bus.Writer
 	}
 
-	// A higher temporary role stays until it expires, and the groups' role follows it.
-	if m.Until != nil && m.Role.Rank() > role.Rank() {
-		m.Afterwards = role
+	hasHigherTemporaryRole := m.Until != nil && m.Role.Rank() > role.Rank()
+	if hasHigherTemporaryRole {
+		m.Afterwards = role // takes effect when the temporary role expires
 		return m
 	}
-	return activeMembership{accessfile.Membership{Role: role, Topics: topicsFor(role, m.Topics)}, true /* isByGroup */}
+	return activeMembership{
+		Membership: accessfile.Membership{Role: role, Topics: topicsFor(role, m.Topics)},
+		isByGroup:  true,
+	}
 }
 
 // memberChange is the difference between a user's membership in a room and the one that they should have.

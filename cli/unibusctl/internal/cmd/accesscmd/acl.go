@@ -270,7 +270,7 @@ func aclCanICommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName), cmdutil.StringArg(&o.verb),
 			cmdutil.StringArg(&o.subject), cmdutil.StringArg(&o.topic)),
 		Action: func(c *cli.Context) error {
-			if c.IsSet("queue") && (o.verb != "subscribe" || c.NArg() > 3 || !isValidSubject(o.queue, true /* allowWildcards */)) {
+			if c.IsSet("queue") && (o.verb != "subscribe" || c.NArg() > 3 || !isValidPattern(o.queue)) {
 				return clierr.Usagef("--queue takes the name of one queue group. It only applies when checking subscribe permission, and " +
 					"can't be combined with the TOPIC argument")
 			}
@@ -429,7 +429,11 @@ func validateCanIArgs(verb, subject string) error {
 	if verb != "publish" && verb != "subscribe" {
 		return clierr.Usagef("invalid operation %s: expected publish, subscribe, read, write or delete", wording.Quote(verb))
 	}
-	if !isValidSubject(subject, verb == "subscribe") {
+	isValid := isValidSubject
+	if verb == "subscribe" {
+		isValid = isValidPattern
+	}
+	if !isValid(subject) {
 		return bus.E(bus.Invalid, "%s is not a valid subject to %s", wording.Quote(subject), verb)
 	}
 	return nil
@@ -540,11 +544,16 @@ func parseRequestSubject(subject string) (room bus.RoomID, topic string, ok bool
 	return room, topic, err == nil && strings.HasPrefix(subject, "ask.")
 }
 
-// isValidSubject reports whether s is a valid NATS subject, which may contain wildcards only if allowWildcards is set.
-func isValidSubject(s string, allowWildcards bool) bool {
+// isValidPattern reports whether s is a valid NATS subject, which may contain wildcards.
+func isValidPattern(s string) bool {
 	isLiteral := func(token string) bool { return !strings.ContainsAny(token, " \t\r\n\x00") }
+	return wildcard.IsValid(s, isLiteral)
+}
+
+// isValidSubject reports whether s is a valid NATS subject without wildcards.
+func isValidSubject(s string) bool {
 	isWildcard := func(token string) bool { return token == "*" || token == ">" }
-	return wildcard.IsValid(s, isLiteral) && (allowWildcards || !slices.ContainsFunc(strings.Split(s, "."), isWildcard))
+	return isValidPattern(s) && !slices.ContainsFunc(strings.Split(s, "."), isWildcard)
 }
 
 // mapPublishSubject returns the subject that the server checks permissions against when a client publishes to subject. It

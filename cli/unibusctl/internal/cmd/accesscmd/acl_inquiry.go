@@ -45,9 +45,9 @@ func parseQuestion(verb, subject, stream string, account *bus.AppAccount) (grant
 		return q, clierr.Usagef("expected read, write or delete, not %s", wording.Quote(verb))
 	case (subject == "") == (stream == ""):
 		return q, clierr.Usagef("give either a SUBJECT or --stream NAME")
-	case subject != "" && !isValidSubject(subject, true /* allowWildcards */):
+	case subject != "" && !isValidPattern(subject):
 		return q, clierr.Usagef("%s is not a valid subject", wording.Quote(subject))
-	case stream != "" && (!isValidSubject(stream, false /* allowWildcards */) || strings.ContainsAny(stream, "./")):
+	case stream != "" && (!isValidSubject(stream) || strings.ContainsAny(stream, "./")):
 		return q, clierr.Usagef("--stream takes the name of one stream, not %s", wording.Quote(stream))
 	}
 	return q, nil

@@ -99,8 +99,8 @@ func TestRuleCoversSubject(t *testing.T) {
 		"a": {true, true}, "a.b": {true, true}, "a.*": {false, true}, "a.>": {false, true}, ">": {false, true}, "a*": {true, true},
 		"": {}, ".": {}, "a.": {}, ".a": {}, "a..b": {}, "a b": {}, "a.>.b": {}, "a.b\n": {},
 	} {
-		if isValidSubject(s, false) != want[0] || isValidSubject(s, true) != want[1] {
-			t.Errorf("%q is valid to publish %t, to subscribe %t", s, isValidSubject(s, false), isValidSubject(s, true))
+		if isValidSubject(s) != want[0] || isValidPattern(s) != want[1] {
+			t.Errorf("%q is valid to publish %t, to subscribe %t", s, isValidSubject(s), isValidPattern(s))
 		}
 	}
 }

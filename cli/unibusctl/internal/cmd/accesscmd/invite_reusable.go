@@ -170,7 +170,10 @@ func findInvite(ctx context.Context, b cmdutil.Backend, id string) (bus.InviteIn
 	if n := slices.IndexFunc(invites, func(i bus.InviteInfo) bool { return i.ID == id }); n >= 0 {
 		return invites[n], nil
 	}
-	return bus.InviteInfo{}, cmp.Or(err, error(bus.E(bus.NotFound, "there is no invite %s", id).WithHint("unibusctl invite list")))
+	if err != nil {
+		return bus.InviteInfo{}, err
+	}
+	return bus.InviteInfo{}, bus.E(bus.NotFound, "there is no invite %s", id).WithHint("unibusctl invite list")
 }
 
 // runInviteShow prints an invite, and the users who joined with it.

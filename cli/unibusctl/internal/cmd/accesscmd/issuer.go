@@ -71,11 +71,14 @@ func (o *issuerOptions) applyTo(c *cli.Context, s bus.IssuerSettings) (_ bus.Iss
 	case c.IsSet("issuer-ca"):
 		s.CA, err = readSettingFile("issuer-ca", o.caFile)
 	}
+	if err != nil {
+		return s, err
+	}
 	if o.fetch { // without stored keys, the nodes fetch them
 		s.Keys = ""
 	}
 
-	return s, cmp.Or(err, s.Validate())
+	return s, s.Validate()
 }
 
 // readSettingFile reads the file that a flag names. It rejects an empty file, such as a failed command leaves behind,
@@ -223,9 +226,12 @@ func listIssuers(ctx context.Context, a *cmdutil.App) ([]bus.IssuerInfo, error) 
 
 func findIssuer(ctx context.Context, a *cmdutil.App, name bus.IssuerName) (bus.IssuerInfo, error) {
 	all, err := listIssuers(ctx, a)
+	if err != nil {
+		return bus.IssuerInfo{}, err
+	}
 	i := slices.IndexFunc(all, func(i bus.IssuerInfo) bool { return i.Name == name })
 	if i < 0 {
-		return bus.IssuerInfo{}, cmp.Or(err, error(bus.E(bus.NotFound, "there is no issuer %s", name).WithHint("unibusctl issuer list")))
+		return bus.IssuerInfo{}, bus.E(bus.NotFound, "there is no issuer %s", name).WithHint("unibusctl issuer list")
 	}
 	return all[i], nil
 }

@@ -201,12 +201,12 @@ func createToken(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o token
 // deliverToken writes a new token's secret to file if toFile is set, and otherwise to stdout, which gets nothing else.
 func deliverToken(a *cmdutil.App, created bus.LoginTokenCreated, file string, toFile bool) error {
 	if !toFile {
-		return reportToken(a, created, "" /* no file */)
+		return printNewToken(a, created)
 	}
 	if err := saveToken(file, created.Token); err != nil {
 		return err
 	}
-	return reportToken(a, created, file)
+	return reportSavedToken(a, created, file)
 }
 
 // saveToken writes a token's secret to a new file.
@@ -214,27 +214,30 @@ func saveToken(file, secret string) error {
 	return localfile.Create(file, []byte(secret+"\n"), 0o600) // without the line feed, a shell's read of the file would fail
 }
 
-// reportToken describes a new token and the settings that its client needs. It prints the secret, unless that has been
-// saved in file.
-func reportToken(a *cmdutil.App, created bus.LoginTokenCreated, file string) error {
-	summary := fmt.Sprintf("Created token %s of %s for %s, %s", created.ID, created.Handle, tokenTarget(created.LoginTokenInfo),
+// printNewToken prints a new token's secret, with notes on the token and the settings that its client needs.
+func printNewToken(a *cmdutil.App, created bus.LoginTokenCreated) error {
+	if a.JSON {
+		return a.Print(map[string]any{"token": created}, nil)
+	}
+	a.Infof("%s. It is shown only now:", describeNewToken(created))
+	err := a.Printf("%s", created.Token)
+	printInboxSetting(a, created.InboxPrefix)
+	return err
+}
+
+// reportSavedToken describes a new token whose secret has been saved in file, and the settings that its client needs.
+func reportSavedToken(a *cmdutil.App, created bus.LoginTokenCreated, file string) error {
+	if a.JSON {
+		return a.Print(map[string]any{"token": created.LoginTokenInfo, "file": file}, nil)
+	}
+	a.Infof("%s. It was saved in file %s.", describeNewToken(created), file)
+	printInboxSetting(a, created.InboxPrefix)
+	return nil
+}
+
+func describeNewToken(created bus.LoginTokenCreated) string {
+	return fmt.Sprintf("Created token %s of %s for %s, %s", created.ID, created.Handle, tokenTarget(created.LoginTokenInfo),
 		describeTokenExpiry(created.LoginTokenInfo))
-	if !a.JSON {
-		defer printInboxSetting(a, created.InboxPrefix)
-	}
-
-	if file != "" {
-		if a.JSON {
-			return a.Print(map[string]any{"token": created.LoginTokenInfo, "file": file}, nil)
-		}
-		a.Infof("%s. It was saved in file %s.", summary, file)
-		return nil
-	}
-
-	if !a.JSON {
-		a.Infof("%s. It is shown only now:", summary)
-	}
-	return a.PrintResult(map[string]any{"token": created}, "%s", created.Token)
 }
 
 // withdrawLostToken revokes a token whose secret could not be delivered, and returns the error for that.

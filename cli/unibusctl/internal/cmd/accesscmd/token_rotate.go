@@ -123,7 +123,7 @@ func rotateAndPrint(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o to
 	if err != nil {
 		return rotated, err
 	}
-	if err := reportToken(a, rotated.Token, "" /* no file */); err != nil {
+	if err := printNewToken(a, rotated.Token); err != nil {
 		return rotated, withdrawLostSuccessor(ctx, a, b, rotated, err)
 	}
 	return rotated, nil
@@ -155,7 +155,7 @@ func rotateIntoFile(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o to
 		}
 		return rotated, err
 	}
-	return rotated, reportToken(a, rotated.Token, o.out)
+	return rotated, reportSavedToken(a, rotated.Token, o.out)
 }
 
 // rotateLeafToken rotates the token of a leaf node, and writes its new configuration to the directory o.out.

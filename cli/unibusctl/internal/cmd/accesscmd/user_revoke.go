@@ -94,7 +94,7 @@ func runUserRevoke(ctx context.Context, a *cmdutil.App, o userRevokeOptions) err
 		mustEndLeft := o.secrets == cmdutil.EndSecrets && change.Consequences != nil && bus.CountSecrets(change.Consequences.Left) > 0
 		if mustEndLeft || (o.secrets != "" && bus.CountSecrets(undecided) > 0) {
 			// Each secret gets a timeout of its own, so don't pass changeCtx.
-			decided, secretsErr = cmdutil.DecideSecrets(ctx, a, b, o.user, o.secrets, false /* onlyUndecided */)
+			decided, secretsErr = cmdutil.DecideSecrets(ctx, a, b, o.user, o.secrets, cmdutil.AllSecrets)
 			change = withDecision(change, decided, secretsErr)
 		}
 		return change, nil
@@ -146,7 +146,7 @@ func askAboutSecrets(ctx context.Context, a *cmdutil.App, user string, undecided
 		return err
 	}
 	defer b.Close()
-	decided, err := cmdutil.DecideSecrets(ctx, a, b, user, decision, true /* onlyUndecided */)
+	decided, err := cmdutil.DecideSecrets(ctx, a, b, user, decision, cmdutil.UndecidedSecrets)
 	cmdutil.PrintSecretChanges(a, decided.Changes)
 	return err
 }

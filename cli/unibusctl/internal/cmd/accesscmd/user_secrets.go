@@ -118,7 +118,7 @@ func runEndSecrets(ctx context.Context, a *cmdutil.App, user string) error {
 		return err
 	}
 	defer b.Close()
-	ended, err := cmdutil.DecideSecrets(ctx, a, b, user, cmdutil.EndSecrets, false /* onlyUndecided */)
+	ended, err := cmdutil.DecideSecrets(ctx, a, b, user, cmdutil.EndSecrets, cmdutil.AllSecrets)
 	cmdutil.PrintSecretChanges(a, ended.Changes)
 	if err != nil {
 		return err

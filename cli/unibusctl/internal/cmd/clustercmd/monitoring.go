@@ -101,7 +101,7 @@ func runMonitoringConfig(ctx context.Context, a *cmdutil.App, o *monitoringOptio
 
 	// Write the files that have changed. The alerts link to --runbook-url, or else to the URL that the directory's
 	// files already use.
-	written, err := remote.Install(monitoring.Files(inv, ca, cmp.Or(o.manual, dir.ManualURL())), string(dir), false /* dryRun */)
+	written, err := remote.Install(monitoring.Files(inv, ca, cmp.Or(o.manual, dir.ManualURL())), string(dir))
 	if err != nil {
 		return err
 	}

@@ -35,17 +35,26 @@ func SecretsFlag(decision *string) cli.Flag {
 	}
 }
 
+// SecretScope selects the secrets that DecideSecrets may end.
+type SecretScope int
+
+// The scopes of DecideSecrets.
+const (
+	AllSecrets       SecretScope = iota
+	UndecidedSecrets             // spares the secrets that were kept before
+)
+
 // DecideSecrets carries out decision, the value of --known-secrets, for the secrets that user knows. It returns the changes
-// that it made, and what the user knows afterwards if it has ended any. onlyUndecided spares the secrets that were kept
-// before. If a secret is neither ended nor kept, the error causes exit code 3 or 4.
-func DecideSecrets(ctx context.Context, a *App, b Backend, user, decision string, onlyUndecided bool) (offboard.EndResult, error) {
+// that it made, and what the user knows afterwards if it has ended any. If a secret is neither ended nor kept, the error
+// causes exit code 3 or 4.
+func DecideSecrets(ctx context.Context, a *App, b Backend, user, decision string, scope SecretScope) (offboard.EndResult, error) {
 	var result offboard.EndResult
 	var err error
 	if decision == KeepSecrets {
 		result.Changes, err = keepSecrets(ctx, a, b, user)
 	} else {
 		o := offboard.EndOptions{
-			OnlyUndecided: onlyUndecided, Timeout: cmp.Or(a.Timeout, dialog.ChangeTimeout), Now: func() time.Time { return ClusterNow(a) },
+			OnlyUndecided: scope == UndecidedSecrets, Timeout: cmp.Or(a.Timeout, dialog.ChangeTimeout), Now: func() time.Time { return ClusterNow(a) },
 		}
 		if api, isAPI := b.(*client.Client); isAPI {
 			o.Caller = api.Key().NKey()
@@ -110,7 +119,7 @@ func SettleDeparted(ctx context.Context, a *App, b Backend, decision string, isR
 		}
 		names = append(names, string(d.User.Handle))
 		if decision != "" {
-			result, err := DecideSecrets(ctx, a, b, string(d.User.Handle), decision, true /* onlyUndecided */)
+			result, err := DecideSecrets(ctx, a, b, string(d.User.Handle), decision, UndecidedSecrets)
 			PrintSecretChanges(a, result.Changes)
 			errs = append(errs, err)
 		}

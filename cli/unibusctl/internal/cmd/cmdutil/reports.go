@@ -20,10 +20,18 @@ type SignedReports struct {
 	clusterErr, attentionErr error
 }
 
-// FetchReports asks one node for the status of all nodes. If withAttention is set, it also fetches the attention
-// report, which lists the problems in application accounts. It fetches nothing if the user has no identity. Errors are
-// kept in the result, for WarnOfFailure.
-func FetchReports(ctx context.Context, a *App, withAttention bool) (reports SignedReports) {
+// ReportScope selects the reports that FetchReports fetches.
+type ReportScope int
+
+// The scopes of FetchReports.
+const (
+	ClusterOnly         ReportScope = iota // the status of all nodes
+	ClusterAndAttention                    // also the attention report, which lists the problems in application accounts
+)
+
+// FetchReports asks one node for the reports in scope. It fetches nothing if the user has no identity. Errors are kept
+// in the result, for WarnOfFailure.
+func FetchReports(ctx context.Context, a *App, scope ReportScope) (reports SignedReports) {
 	if !a.HasIdentity() {
 		return reports
 	}
@@ -37,7 +45,7 @@ func FetchReports(ctx context.Context, a *App, withAttention bool) (reports Sign
 	defer cancel()
 
 	var requests sync.WaitGroup
-	if withAttention {
+	if scope == ClusterAndAttention {
 		requests.Go(func() {
 			attention, err := api.Attention(ctx)
 			if reports.attentionErr = err; err == nil {

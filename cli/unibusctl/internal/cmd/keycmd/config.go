@@ -250,7 +250,11 @@ func runConfigRender(a *cmdutil.App, node nodeconf.Node, outDir string, dryRun b
 	if err != nil {
 		return err
 	}
-	changes, err := remote.Install(files, outDir, dryRun)
+	install := remote.Install
+	if dryRun {
+		install = remote.PlanInstall
+	}
+	changes, err := install(files, outDir)
 	if err != nil {
 		return err
 	}

@@ -38,11 +38,14 @@ func PKICommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-func pkiDirFlag(to *pki.Dir, required bool) cli.Flag {
-	return &cli.StringFlag{
-		Name: "dir", Required: required, Usage: "`DIR` with the CAs and the nodes' certificates",
-		Destination: (*string)(to),
-	}
+func pkiDirFlag(to *pki.Dir) *cli.StringFlag {
+	return &cli.StringFlag{Name: "dir", Usage: "`DIR` with the CAs and the nodes' certificates", Destination: (*string)(to)}
+}
+
+func requiredPKIDirFlag(to *pki.Dir) *cli.StringFlag {
+	flag := pkiDirFlag(to)
+	flag.Required = true
+	return flag
 }
 
 func pkiInventoryFlag(to *string) cli.Flag {
@@ -114,7 +117,7 @@ func pkiInitCommand(a *cmdutil.App) *cli.Command {
 			"Example:\n" +
 			"  unibusctl pki init --dir pki --inventory nodes.env\n" +
 			"  unibusctl pki init --dir pki --inventory nodes.env --client-ca ca.crt --client-ca-key ca.key",
-		Flags: append([]cli.Flag{pkiDirFlag(&o.dir, true /* required */), pkiInventoryFlag(&o.inventory), cmdutil.ForceFlag(&o.force)},
+		Flags: append([]cli.Flag{requiredPKIDirFlag(&o.dir), pkiInventoryFlag(&o.inventory), cmdutil.ForceFlag(&o.force)},
 			o.clientCA.flags("use the existing CA certificate in `FILE` as the client CA")...),
 		Action: func(*cli.Context) error { return runPKIInit(a, o) },
 	}
@@ -196,7 +199,7 @@ func pkiIssueCommand(a *cmdutil.App) *cli.Command {
 			"  unibusctl pki issue\n" +
 			"  unibusctl pki issue --node n1 --force",
 		Flags: []cli.Flag{
-			pkiDirFlag(&dir, false /* required */), pkiInventoryFlag(&inventory),
+			pkiDirFlag(&dir), pkiInventoryFlag(&inventory),
 			&cli.StringFlag{
 				Name:        "node",
 				Usage:       "issue certificates only for `NODE`",
@@ -268,7 +271,7 @@ func pkiVerifyCommand(a *cmdutil.App) *cli.Command {
 			"Example:\n" +
 			"  unibusctl pki verify\n" +
 			"  unibusctl pki verify --dir /etc/unibus/tls",
-		Flags: []cli.Flag{pkiDirFlag(&dir, false /* required */), pkiInventoryFlag(&inventoryPath)},
+		Flags: []cli.Flag{pkiDirFlag(&dir), pkiInventoryFlag(&inventoryPath)},
 		Action: func(*cli.Context) (err error) {
 			if err := findPKIFiles(a, &dir, &inventoryPath); err != nil {
 				return err
@@ -333,7 +336,7 @@ func pkiStatusCommand(a *cmdutil.App) *cli.Command {
 			"  unibusctl pki status --connect host:4250 --connect host:8470\n" +
 			"  unibusctl pki status --dir pki --inventory nodes.env --live --nodes",
 		Flags: []cli.Flag{
-			pkiDirFlag(&o.dir, false /* required */), pkiInventoryFlag(&o.inventory),
+			pkiDirFlag(&o.dir), pkiInventoryFlag(&o.inventory),
 			&cli.StringSliceFlag{
 				Name: "connect", Usage: "check the certificate served at `HOST:PORT`, a NATS, route or API port (repeat)",
 				Action: cmdutil.ParseIntoList(&o.extraPorts, func(s string) (remote.Port, error) { return remote.Port{Address: s}, nil }),
@@ -436,7 +439,7 @@ type certificateOptions struct {
 
 func certificateFlags(o *certificateOptions) []cli.Flag {
 	return []cli.Flag{
-		pkiDirFlag(&o.Dir, false /* required */),
+		pkiDirFlag(&o.Dir),
 		cmdutil.InventoryFlag(&o.Inventory),
 		cmdutil.SysSeedFlag(&o.sysSeed),
 		cmdutil.SSHConfigFlag(&o.Access),

@@ -180,7 +180,7 @@ func printWhoNeedsNewCA(ctx context.Context, a *cmdutil.App, dir pki.Dir) {
 	a.Infof("Every node trusts both the old and the new CA. Give %s to all users, applications and load balancers, and reload "+
 		"the load balancers. For the full checklist: unibusctl help certificates", dir.CACert(pki.ClientCA))
 
-	attention := cmdutil.FetchReports(ctx, a, true /* withAttention */).Attention
+	attention := cmdutil.FetchReports(ctx, a, cmdutil.ClusterAndAttention).Attention
 	if attention == nil || attention.Sites == nil {
 		a.Infof("Not checked: whether the cluster has remote sites, which need the file too. To list them, log in as an admin and run: " +
 			"unibusctl status")

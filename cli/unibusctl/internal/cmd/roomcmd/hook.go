@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -141,7 +142,7 @@ func runHookCreate(ctx context.Context, a *cmdutil.App, o hookOptions, newHook b
 		return err
 	}
 
-	for _, file := range secretFiles(o.out, newHook.Signed) {
+	for _, file := range secretFilesFor(o.out, newHook.Signed).paths() {
 		if localfile.Exists(file) {
 			return bus.E(bus.Conflict, "output file %s exists already, and may contain the secret of another hook", file).
 				WithHint("choose another name with --out, or move the existing file")
@@ -271,16 +272,38 @@ func hookRow(h bus.HookInfo) table.Row {
 	return table.Row{h.Room, h.Name, topic, expires, strings.Join(seenBy, ", "), wording.FormatTime(record.OldSecretEnd(h))}
 }
 
-// secretFiles returns the paths of the files that --out writes: for the secret, for its HTTP header and, if the hook is
-// signed, for the signing secret.
-func secretFiles(out string, isSigned bool) []string {
-	switch {
-	case out == "" || out == "-":
-		return nil
-	case isSigned:
-		return []string{out + ".token", out + ".auth", out + ".signing"}
+// secretFiles holds the paths of the files that --out writes.
+type secretFiles struct {
+	token      string // for the secret
+	header     string // for its HTTP header
+	signingKey string // for the signing secret; empty unless the hook is signed
+}
+
+// secretFilesFor returns the files for out, the value of --out. There are none if the secret goes to stdout.
+func secretFilesFor(out string, isSigned bool) secretFiles {
+	if out == "" || out == "-" {
+		return secretFiles{}
 	}
-	return []string{out + ".token", out + ".auth"}
+	files := secretFiles{token: out + ".token", header: out + ".auth"}
+	if isSigned {
+		files.signingKey = out + ".signing"
+	}
+	return files
+}
+
+func (f secretFiles) paths() []string {
+	return slices.DeleteFunc([]string{f.token, f.header, f.signingKey}, func(path string) bool { return path == "" })
+}
+
+// write saves each form of secret in its file.
+func (f secretFiles) write(secret string) error {
+	contents := map[string]string{f.token: secret, f.header: cmdutil.BearerHeaderPrefix + secret, f.signingKey: record.HookSigningKey(secret)}
+	for _, path := range f.paths() {
+		if err := localfile.ReplaceSecret(path, []byte(contents[path]+"\n")); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // issueHookSecret calls issue to create or renew a hook. It then prints the secret or saves it as --out specifies,
@@ -302,11 +325,11 @@ func issueHookSecret(
 			return err
 		}
 
-		switch files := secretFiles(o.out, created.Hook.Signed); {
+		switch files := secretFilesFor(o.out, created.Hook.Signed); {
 		case secretOut != nil:
 			_, err = fmt.Fprintln(secretOut, created.Secret)
 			a.Infof("hook %s of room %s, %s", created.Hook.Name, created.Hook.Room, describeHookExpiry(created.Hook.ExpiresAt))
-		case files != nil:
+		case files.token != "":
 			err = saveSecret(a, created, files)
 		default:
 			err = printSecret(a, created)
@@ -327,30 +350,27 @@ func issueHookSecret(
 	})
 }
 
-// saveSecret writes a new webhook secret to files, the result of secretFiles, and shows how to use the hook. It prints
-// no secret in any format, because the output may go to a log.
-func saveSecret(a *cmdutil.App, created bus.HookCreated, files []string) error {
+// saveSecret writes a new webhook secret to files, and shows how to use the hook. It prints no secret in any format,
+// because the output may go to a log.
+func saveSecret(a *cmdutil.App, created bus.HookCreated, files secretFiles) error {
 	h := created.Hook
-	contents := []string{created.Secret, cmdutil.BearerHeaderPrefix + created.Secret, record.HookSigningKey(created.Secret)}
-	for i, file := range files {
-		if err := localfile.ReplaceSecret(file, []byte(contents[i]+"\n")); err != nil {
-			return bus.E(bus.Invalid, "the hook was created, but its secret is lost: %w", err).WithHint("unibusctl hook renew %s %s", h.Room, h.Name)
-		}
+	if err := files.write(created.Secret); err != nil {
+		return bus.E(bus.Invalid, "the hook was created, but its secret is lost: %w", err).WithHint("unibusctl hook renew %s %s", h.Room, h.Name)
 	}
 
-	url, curl := cmdutil.HookURLAndCurl(a, created, "@"+files[1])
+	url, curl := cmdutil.HookURLAndCurl(a, created, "@"+files.header) // curl reads the header from @FILE
 	if a.JSON {
-		out := map[string]any{"hook": h, "change": created.Change, "files": files, "curl": curl}
+		out := map[string]any{"hook": h, "change": created.Change, "files": files.paths(), "curl": curl}
 		if h.Signed {
 			out["signed_url"] = signedURL(url, created)
 		}
 		return a.Print(out, nil)
 	}
 
-	a.Infof("Saved the secret in %s and %s.", files[0], files[1])
+	a.Infof("Saved the secret in %s and %s.", files.token, files.header)
 	if h.Signed {
 		a.Infof("It is for hook %s of room %s, %s. In the webhook settings of GitHub, Gitea or Forgejo, enter the secret in %s and this URL:",
-			h.Name, h.Room, describeHookExpiry(h.ExpiresAt), files[2])
+			h.Name, h.Room, describeHookExpiry(h.ExpiresAt), files.signingKey)
 		return a.Printf("%s", signedURL(url, created))
 	}
 	a.Infof("It is for hook %s of room %s, %s. To try it:", h.Name, h.Room, describeHookExpiry(h.ExpiresAt))

@@ -76,7 +76,7 @@ func runClusterCheck(ctx context.Context, a *cmdutil.App, o clusterCheckOptions)
 	// health responses aren't enough.
 	evidence := nodes.Evidence{Health: health, IsDeep: o.isDeep}
 	if evidence.NeedsReport(a.Now()) {
-		evidence.Report = cmdutil.FetchReports(ctx, a, false /* withAttention */).Cluster
+		evidence.Report = cmdutil.FetchReports(ctx, a, cmdutil.ClusterOnly).Cluster
 		health = switchToNewAddresses(ctx, a, health) // ask again if a node's address has changed
 		evidence.Health = health
 	}
@@ -137,7 +137,7 @@ func isDeepResultPreferred(verdict nodes.Verdict, code, deepCode int) bool {
 func listAllConditions(ctx context.Context, a *cmdutil.App, evidence nodes.Evidence) []nodes.Problem {
 	evidence.IsDeep = false
 	if evidence.NeedsReport(a.Now()) {
-		evidence.Report = cmdutil.FetchReports(ctx, a, false /* withAttention */).Cluster
+		evidence.Report = cmdutil.FetchReports(ctx, a, cmdutil.ClusterOnly).Cluster
 	}
 	return nodes.Assess(evidence, a.Now()).Conditions()
 }

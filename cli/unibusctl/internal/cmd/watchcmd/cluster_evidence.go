@@ -36,7 +36,7 @@ func fetchStatus(ctx context.Context, a *cmdutil.App) (nodes.Evidence, *bus.Atte
 	var reports cmdutil.SignedReports // the cluster report and the attention list, which need a login
 	var healthErr, streamsErr error
 	var requests sync.WaitGroup
-	requests.Go(func() { reports = cmdutil.FetchReports(ctx, a, true /* withAttention */) })
+	requests.Go(func() { reports = cmdutil.FetchReports(ctx, a, cmdutil.ClusterAndAttention) })
 	if a.Settings.Direct {
 		requests.Go(func() { evidence.Streams, streamsErr = fetchStreamHealth(ctx, a.Endpoints()) })
 	}
@@ -100,7 +100,7 @@ func awaitCurrentReport(ctx context.Context, a *cmdutil.App, evidence nodes.Evid
 		if hasOutage || !slices.ContainsFunc(verdict.Nodes, isReportOutdated) || tick.Pause(ctx, lateReportInterval) != nil {
 			return evidence.Report
 		}
-		evidence.Report = cmp.Or(cmdutil.FetchReports(ctx, a, false /* withAttention */).Cluster, evidence.Report)
+		evidence.Report = cmp.Or(cmdutil.FetchReports(ctx, a, cmdutil.ClusterOnly).Cluster, evidence.Report)
 	}
 }
 

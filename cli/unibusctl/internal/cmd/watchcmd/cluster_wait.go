@@ -88,7 +88,7 @@ func runClusterWait(parent context.Context, a *cmdutil.App, required int) error 
 
 			// The time is up. Suggest how to get the nodes ready or, if they are only busy, the command that shows
 			// their state.
-			hint := hintForUnreadyNodes(a, health, true /* waited */)
+			hint := hintForUnreadyNodes(a, health, troubleshootingCommand)
 			if readyCount >= required {
 				hint = nodes.StatusCommand
 			}

@@ -101,7 +101,7 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 	// in nodeReports, because the output needs them too. Without a quorum, nodeReports stays empty.
 	var nodeReports cmdutil.SignedReports
 	o.Backups = func(ctx context.Context) *bus.BackupStatus {
-		nodeReports = cmdutil.FetchReports(ctx, a, true /* withAttention */)
+		nodeReports = cmdutil.FetchReports(ctx, a, cmdutil.ClusterAndAttention)
 		return nodeReports.BackupStatus()
 	}
 

@@ -50,9 +50,9 @@ func nodeStatusWord(n nodes.NodeVerdict) string {
 	return "healthy"
 }
 
-// hintForUnreadyNodes returns the command to suggest when some nodes are not ready. waited is true if `cluster wait` has already
-// timed out.
-func hintForUnreadyNodes(a *cmdutil.App, health []nodes.Health, waited bool) string {
+// hintForUnreadyNodes returns the command to suggest when some nodes are not ready. It returns fallback if all nodes
+// respond, and their responses call for nothing but waiting.
+func hintForUnreadyNodes(a *cmdutil.App, health []nodes.Health, fallback string) string {
 	next := nodes.NextCommand(health)
 	unreachable := slices.DeleteFunc(slices.Clone(health), func(h nodes.Health) bool { return h.Reached })
 	switch {
@@ -62,10 +62,8 @@ func hintForUnreadyNodes(a *cmdutil.App, health []nodes.Health, waited bool) str
 		return cmp.Or(cmdutil.LocalStartCommand(a), "unibusctl env, to check the addresses; if they are right, start the nodes")
 	case len(unreachable) > 0:
 		return startNodesHint(a, cmdutil.JoinEach(unreachable, nodes.Health.Name), len(unreachable))
-	case waited:
-		return troubleshootingCommand
 	}
-	return nodes.WaitCommand
+	return fallback
 }
 
 // startNodesHint returns the advice for count nodes that are down.
@@ -103,7 +101,7 @@ func reportIfNotServing(a *cmdutil.App, verdict nodes.Verdict, health []nodes.He
 	if verdict.State == nodes.NoQuorum {
 		detail = "; " + verdict.Headline()
 	}
-	hint := hintForUnreadyNodes(a, health, false /* waited */)
+	hint := hintForUnreadyNodes(a, health, nodes.WaitCommand)
 
 	// The nodes' own responses don't always explain the problem. Then use the overall diagnosis instead.
 	allQueriedAreReady := nodes.CountReady(health) == len(health)
@@ -199,7 +197,7 @@ func suggestCommands(a *cmdutil.App, verdict nodes.Verdict, health []nodes.Healt
 	hasRejectedDisk := func(n nodes.NodeVerdict) bool { return slices.ContainsFunc(n.Problems, nodes.Problem.IsRefusedDisk) }
 	switch down := slices.DeleteFunc(verdict.NodesIn(nodes.Down), hasRejectedDisk); {
 	case verdict.State == nodes.NoAnswer && len(down) == len(verdict.Nodes): // no node responds, so the addresses may be wrong
-		steps = append(steps, hintForUnreadyNodes(a, health, false /* waited */))
+		steps = append(steps, hintForUnreadyNodes(a, health, nodes.WaitCommand))
 	case len(down) > 0:
 		steps = append(steps, startNodesHint(a, cmdutil.JoinEach(down, func(n nodes.NodeVerdict) string { return n.Name }), len(down)))
 	}
@@ -302,7 +300,7 @@ func nodeNamesByAddress(ctx context.Context, a *cmdutil.App) map[string]string {
 
 	// Unreachable nodes can't give their names, so take those from the cluster report or the inventory.
 	if nodes.CountReady(health) > 0 {
-		if clusterReport := cmdutil.FetchReports(ctx, a, false /* withAttention */).Cluster; clusterReport != nil {
+		if clusterReport := cmdutil.FetchReports(ctx, a, cmdutil.ClusterOnly).Cluster; clusterReport != nil {
 			nodes.IdentifyUnreachable(health, clusterReport.Nodes)
 		}
 	}

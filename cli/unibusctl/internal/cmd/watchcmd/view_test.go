@@ -51,16 +51,16 @@ func TestNextStepIsNotCircular(t *testing.T) {
 	starting[2].Ready = false
 	oneDown, _ := cmdtest.Cluster(1)
 	for _, c := range []struct {
-		health []nodes.Health
-		waited bool
-		want   string
+		health   []nodes.Health
+		fallback string
+		want     string
 	}{
-		{oneDown, false, "start n3"},
-		{oneDown, true, "start n3"},
-		{starting, false, "unibusctl cluster wait"},
-		{starting, true, troubleshootingCommand},
+		{oneDown, nodes.WaitCommand, "start n3"},
+		{oneDown, troubleshootingCommand, "start n3"},
+		{starting, nodes.WaitCommand, "unibusctl cluster wait"},
+		{starting, troubleshootingCommand, troubleshootingCommand},
 	} {
-		if got := hintForUnreadyNodes(a, c.health, c.waited); !strings.HasPrefix(got, c.want) {
+		if got := hintForUnreadyNodes(a, c.health, c.fallback); !strings.HasPrefix(got, c.want) {
 			t.Errorf("got %q, want %q", got, c.want)
 		}
 	}

@@ -17,33 +17,51 @@ import (
 // Changes lists how the wanted configuration differs from the record of applied changes, followed by any further
 // differences found on the nodes. loaded holds each running server's metadata by node name, and may be nil.
 func (d *deployment) Changes(loaded map[string]map[string]string) []applied.Change {
-	var fromRecord, fromNodes []applied.Change
+	var fromRecord []applied.Change
 	if d.record != nil {
 		fromRecord = append(d.diffToWanted(d.record.Items), d.backupChanges(d.record)...)
 	}
 
-	nodesWithChange := map[applied.Change][]string{}
-	for _, h := range d.reachableNodes() {
-		for _, c := range d.changesOn(h, loaded[h.Name]) {
-			if nodesWithChange[c] == nil && !slices.Contains(fromRecord, c) {
-				fromNodes = append(fromNodes, c)
-			}
-			nodesWithChange[c] = slices.Compact(append(nodesWithChange[c], h.Name))
-		}
-	}
-
-	// If a change affects only some nodes, name them, unless its text already does.
-	for i, c := range fromNodes {
-		namesNode := strings.HasSuffix(c.Text, " "+nodesWithChange[c][0])
-		if len(nodesWithChange[c]) < len(d.reachableNodes()) && !namesNode {
-			fromNodes[i].Text += fmt.Sprintf(" (on %s)", strings.Join(nodesWithChange[c], ", "))
+	fromNodes, nodesWithChange := d.changesOnNodes(loaded)
+	var onlyFromNodes []applied.Change
+	for _, c := range fromNodes {
+		if !slices.Contains(fromRecord, c) {
+			onlyFromNodes = append(onlyFromNodes, d.withNodeNames(c, nodesWithChange[c]))
 		}
 	}
 
 	if d.record.IsRolledBack() {
 		fromRecord = correctForRollback(fromRecord, nodesWithChange)
 	}
-	return append(fromRecord, fromNodes...)
+	return append(fromRecord, onlyFromNodes...)
+}
+
+// changesOnNodes returns the distinct changes that the reachable nodes need, in the order found, and the names of the
+// nodes that need each. loaded is as for Changes.
+func (d *deployment) changesOnNodes(loaded map[string]map[string]string) (changes []applied.Change, nodesWithChange map[applied.Change][]string) {
+	nodesWithChange = map[applied.Change][]string{}
+	for _, h := range d.reachableNodes() {
+		for _, c := range d.changesOn(h, loaded[h.Name]) {
+			if !slices.Contains(changes, c) {
+				changes = append(changes, c)
+			}
+			if !slices.Contains(nodesWithChange[c], h.Name) {
+				nodesWithChange[c] = append(nodesWithChange[c], h.Name)
+			}
+		}
+	}
+	return changes, nodesWithChange
+}
+
+// withNodeNames adds the names of the affected nodes to the text of c, unless it affects all reachable nodes or already
+// names its node.
+func (d *deployment) withNodeNames(c applied.Change, affected []string) applied.Change {
+	affectsAll := len(affected) == len(d.reachableNodes())
+	namesNode := strings.HasSuffix(c.Text, " "+affected[0])
+	if !affectsAll && !namesNode {
+		c.Text += fmt.Sprintf(" (on %s)", strings.Join(affected, ", "))
+	}
+	return c
 }
 
 // correctForRollback corrects the changes from a record that still holds the values that a rollback has removed from

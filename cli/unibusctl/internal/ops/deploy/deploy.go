@@ -281,7 +281,7 @@ func (d *deployment) checkFiles(ctx context.Context, h *host, inv *inventory.Inv
 	change := newChange(h.Host, inv, filepath.Join(d.workDir, h.Name))
 	change.Now = d.Now()
 	change.IsKeyInUse = d.mayUseEncryption()
-	if _, err := remote.Install(files, change.Dir, false /* dryRun */); err != nil {
+	if _, err := remote.Install(files, change.Dir); err != nil {
 		return err
 	}
 

@@ -296,7 +296,7 @@ func (d *deployment) testConfigOnNode(ctx context.Context, h *host) error {
 		name  string
 		files []remote.File
 	}{{"before", currentFiles}, {"after", currentFiles}, {"after", changedFiles}} {
-		if _, err := remote.Install(tree.files, treeDir(tree.name), false /* dryRun */); err != nil {
+		if _, err := remote.Install(tree.files, treeDir(tree.name)); err != nil {
 			return err
 		}
 	}

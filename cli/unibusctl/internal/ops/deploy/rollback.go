@@ -1,7 +1,6 @@
 package deploy
 
 import (
-	"cmp"
 	"context"
 	"encoding/base64"
 	"fmt"
@@ -87,14 +86,8 @@ func (r *rollback) plan(ctx context.Context) (operation.Plan, error) {
 		}
 		r.reports = append(r.reports, h.newReport(changes, true /* running */)) // assume so, in order to list the units that need a restart
 
-		// Keep the first objection. Unless the operator is uninstalling, a running node must keep its configuration,
-		// and accounts with streams must stay. In any case, the old binaries must be able to read the data.
-		if r.unsafeErr == nil && !r.uninstall {
-			r.unsafeErr = cmp.Or(h.checkKeepsConfig(response.Get("runs"), changes), checkKeepsAccounts(response)) // "runs" names a running unit, if any
-		}
-		r.unsafeErr = cmp.Or(r.unsafeErr, r.checkRestoredPrograms(ctx, h))
-		if r.unsafeErr == nil {
-			r.unsafeErr = r.checkReturningAccounts(ctx, response)
+		if r.unsafeErr == nil { // keep the first objection
+			r.unsafeErr = r.checkSafeOn(ctx, h, response, changes)
 		}
 	}
 	// If the nodes' latest backups differ, the last deployment may have reached only some nodes. The others would go
@@ -184,6 +177,25 @@ func (d *deployment) recordRollback(ctx context.Context, lock remote.Lock, id st
 	if err := d.amendRecord(ctx, lock, items, []applied.Change{change}); err != nil {
 		d.WarnAlways("the rollback could not be recorded on all nodes: %v", err)
 	}
+}
+
+// checkSafeOn returns the first objection to rolling back h, whose backup has the given entries and would make changes.
+// Unless the operator is uninstalling, a running node must keep its configuration, and accounts with streams must stay.
+// In any case, the old binaries must be able to read the data.
+func (r *rollback) checkSafeOn(ctx context.Context, h *host, entries remote.ScriptOutput, changes []fileChange) error {
+	if !r.uninstall {
+		runningUnit := entries.Get("runs") // empty if none runs
+		if err := h.checkKeepsConfig(runningUnit, changes); err != nil {
+			return err
+		}
+		if err := checkKeepsAccounts(entries); err != nil {
+			return err
+		}
+	}
+	if err := r.checkRestoredPrograms(ctx, h); err != nil {
+		return err
+	}
+	return r.checkReturningAccounts(ctx, entries)
 }
 
 // checkKeepsConfig returns an error if a rollback's changes would remove the configuration from a running node. Such a

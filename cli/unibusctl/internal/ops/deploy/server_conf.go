@@ -166,7 +166,7 @@ func writeServerFiles(byName map[string][]byte, dir string) error {
 			files = append(files, remote.File{Name: name, Mode: 0o600, Data: data})
 		}
 	}
-	_, err := remote.Install(files, dir, false /* dryRun */)
+	_, err := remote.Install(files, dir)
 	return err
 }
 

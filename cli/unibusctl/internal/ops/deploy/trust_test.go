@@ -53,7 +53,7 @@ sed -e "s|^base=.*|base=$NODE|" -e "s|/etc/unibus|$NODE/etc|g" | sh -s | sed "s|
 				Etc: remote.EtcDir, State: remote.State,
 			}.Files()
 			if err == nil {
-				_, err = remote.Install(files, filepath.Join(dir, name, "etc"), false)
+				_, err = remote.Install(files, filepath.Join(dir, name, "etc"))
 			}
 			if err != nil {
 				t.Fatal(err)

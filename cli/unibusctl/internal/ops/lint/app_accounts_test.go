@@ -92,7 +92,7 @@ func TestRemovedAccounts(t *testing.T) {
 		files := must(nodeconf.Node{
 			Inventory: base.inventory(), Name: "n1", Secrets: base.file("secrets"), PKI: pki.Dir(base.file("pki")), Etc: running, State: state,
 		}.Files())(t)
-		must(remote.Install(files, dir, false))(t)
+		must(remote.Install(files, dir))(t)
 	}
 	next := filepath.Join(t.TempDir(), "etc")
 	render(shopRows, running)

@@ -23,7 +23,7 @@ func TestEncryptionKeyIsRefusedUnlessInUse(t *testing.T) {
 		files := must(nodeconf.Node{
 			Inventory: base.inventory(), Name: "n1", Secrets: base.file("secrets"), PKI: pki.Dir(base.file("pki")), Etc: node.dir, State: state,
 		}.Files())(t)
-		must(remote.Install(files, node.dir, false))(t)
+		must(remote.Install(files, node.dir))(t)
 		node.appendToFile(nodeconf.JetStreamConf, setting+"\n")
 		want := func(when, against string, severity diag.Severity) {
 			t.Helper()

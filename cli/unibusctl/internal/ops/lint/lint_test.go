@@ -55,7 +55,7 @@ func (f *fixture) render(t *testing.T) *fixture {
 	files := must(nodeconf.Node{
 		Inventory: f.inventory(), Name: "n1", Secrets: n.file("secrets"), PKI: pki.Dir(n.file("pki")), Etc: remote.EtcDir, State: remote.State,
 	}.Files())(t)
-	must(remote.Install(files, n.dir, false))(t)
+	must(remote.Install(files, n.dir))(t)
 	return n
 }
 

@@ -242,7 +242,7 @@ func (l *linter) copyConfig(configuredEtc, destDir string) error {
 		files = append(files, remote.File{Name: name, Mode: 0o600, Data: data})
 	}
 
-	_, err = remote.Install(files, destDir, false /* dryRun */)
+	_, err = remote.Install(files, destDir)
 	return err
 }
 

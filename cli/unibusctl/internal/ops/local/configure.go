@@ -106,7 +106,7 @@ func (d *Directory) Install(node string, files []remote.File) error {
 	if err := os.MkdirAll(d.Path(node, "log"), 0o700); err != nil {
 		return err
 	}
-	_, err := remote.Install(files, d.Path(node, "etc"), false /* dryRun */)
+	_, err := remote.Install(files, d.Path(node, "etc"))
 	return err
 }
 

@@ -162,7 +162,7 @@ func copyTree(from, root, to string) error {
 	if err != nil {
 		return err
 	}
-	_, err = remote.Install(files, to, false /* dryRun */)
+	_, err = remote.Install(files, to)
 	return err
 }
 
@@ -170,7 +170,7 @@ func copyTree(from, root, to string) error {
 // etc.
 func (d *Directory) WithStaged(node string, files []remote.File, use func(dir string) error) error {
 	etc := d.Path(node, "etc")
-	changes, err := remote.Install(files, etc, true /* dryRun */)
+	changes, err := remote.PlanInstall(files, etc)
 	if err != nil {
 		return err
 	}
@@ -189,7 +189,7 @@ func (d *Directory) WithStaged(node string, files []remote.File, use func(dir st
 			return err
 		}
 	}
-	if _, err := remote.Install(files, staged, false /* dryRun */); err != nil {
+	if _, err := remote.Install(files, staged); err != nil {
 		return err
 	}
 	return use(staged)

@@ -256,7 +256,11 @@ func (s *Supervisor) renewCertificates() error {
 
 		// A reload would also load an edited local.conf, unchecked. In that case, only find out whether a renewal is due.
 		isBlocked := slices.Contains(edited, n.Name)
-		changes, err := remote.Install(files, s.Path(n.Name, "etc"), isBlocked /* dryRun */)
+		install := remote.Install
+		if isBlocked {
+			install = remote.PlanInstall
+		}
+		changes, err := install(files, s.Path(n.Name, "etc"))
 		switch {
 		case err != nil:
 			return err

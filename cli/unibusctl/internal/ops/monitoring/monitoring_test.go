@@ -111,7 +111,7 @@ func TestForeignFilesStay(t *testing.T) {
 	must(t, os.WriteFile(d.Path(".gitignore"), []byte("data"), 0o600))
 	for range 2 {
 		must(t, d.stageSecret(Secret{Value: "a"}))
-		_, err := remote.Install(Files(&inventory.Inventory{}, nil, ""), string(d), false)
+		_, err := remote.Install(Files(&inventory.Inventory{}, nil, ""), string(d))
 		must(t, err)
 	}
 	for name, want := range map[string]string{ConfigFile: "mine", ".gitignore": "data\nunibus.secret*\n"} {
@@ -133,7 +133,7 @@ func TestRulesLinkToTheManual(t *testing.T) {
 	manual, err := ParseManualURL("https://wiki.example.org/unibus/")
 	must(t, err)
 	d := Dir(t.TempDir())
-	_, err = remote.Install(Files(&inventory.Inventory{}, nil, manual), string(d), false)
+	_, err = remote.Install(Files(&inventory.Inventory{}, nil, manual), string(d))
 	must(t, err)
 	if rules, _ := os.ReadFile(d.Path(RulesFile)); strings.Contains(string(rules), "runbook_url: docs/") {
 		t.Error("an alert still links to the repository")

@@ -18,7 +18,7 @@ func TestBackupFiles(t *testing.T) {
 	if _, err := remote.Install([]remote.File{
 		{Name: "login", Mode: 0o600, Data: []byte("abc")},
 		{Name: "backup.key", Mode: 0o600, Data: []byte("AGE-SECRET-KEY-PQ-1X\n")},
-	}, filepath.Join(secretsDir, OffsiteDir), false); err != nil {
+	}, filepath.Join(secretsDir, OffsiteDir)); err != nil {
 		t.Fatal(err)
 	}
 	render := func(secretName string) string {
@@ -30,7 +30,7 @@ func TestBackupFiles(t *testing.T) {
 		if err != nil {
 			return err.Error()
 		}
-		changes, err := remote.Install(files, etc, false)
+		changes, err := remote.Install(files, etc)
 		if err != nil {
 			t.Fatal(err)
 		}

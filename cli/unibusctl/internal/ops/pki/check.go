@@ -203,7 +203,7 @@ func (c *checker) checkCAKey(role CA, certs []*x509.Certificate) {
 // checkNodeCerts checks the directory of node n's certificates, and the certificate and key of each role in it.
 func (c *checker) checkNodeCerts(dir LeafDir, n inventory.Node) {
 	if !hasNodeCerts(dir) {
-		c.addCritical(string(dir), "has no certificates", c.issueHint(n.Name, false /* force */))
+		c.addCritical(string(dir), "has no certificates", c.issueHint(n.Name))
 		return
 	}
 	c.checkDirMode(string(dir))
@@ -217,7 +217,7 @@ func (c *checker) checkNodeCerts(dir LeafDir, n inventory.Node) {
 func (c *checker) checkLeaf(dir LeafDir, role LeafRole, n inventory.Node) *x509.Certificate {
 	certPath := dir.Cert(role)
 	keyPath := dir.Key(role)
-	fix := c.issueHint(n.Name, true /* force */)
+	fix := c.reissueHint(n.Name)
 	c.Files += 2 // the certificate and its key
 
 	cert, err := ReadCert(certPath)
@@ -479,7 +479,7 @@ func (c *checker) localNode(inventoryNodes []inventory.Node) inventory.Node {
 
 	if c.inventory != "" {
 		c.addCritical(LeafDir(c.dir).Cert(ServerLeaf), fmt.Sprintf("belongs to node %s, which %s does not have", name,
-			c.inventory), c.issueHint(name, true /* force */))
+			c.inventory), c.reissueHint(name))
 	}
 	return inventory.Node{Name: name}
 }

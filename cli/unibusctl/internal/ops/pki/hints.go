@@ -15,17 +15,21 @@ import (
 
 func (c *checker) inventoryName() string { return cmp.Or(c.inventory, "nodes.env") }
 
-// issueHint tells the operator how to issue new certificates for a node. With force, the suggested command replaces the
-// existing ones. On a node, which has no CA keys, the hint is a description instead of a command.
-func (c *checker) issueHint(node string, force bool) string {
+// issueHint tells the operator how to issue new certificates for a node. On a node, which has no CA keys, the hint is a
+// description instead of a command.
+func (c *checker) issueHint(node string) string {
 	if c.onNode {
 		return fmt.Sprintf("issue new certificates for %s and install them", node)
 	}
-	command := bus.Command("unibusctl pki issue --dir %s --inventory %s --node %s", c.dir, c.inventoryName(), node)
-	if force {
-		command += " --force"
+	return bus.Command("unibusctl pki issue --dir %s --inventory %s --node %s", c.dir, c.inventoryName(), node)
+}
+
+// reissueHint is like issueHint, but the suggested command replaces the existing certificates.
+func (c *checker) reissueHint(node string) string {
+	if c.onNode {
+		return c.issueHint(node)
 	}
-	return command
+	return c.issueHint(node) + " --force"
 }
 
 // clockHint is the fix for a certificate that isn't valid yet. Reissuing it with a wrong clock wouldn't help.
@@ -41,13 +45,13 @@ func (c *checker) renewHint(node string, role LeafRole, cert *x509.Certificate) 
 	}
 
 	if c.onNode {
-		return c.issueHint(node, true /* force */)
+		return c.reissueHint(node)
 	}
 	if c.now.Before(cert.NotBefore) {
-		return clockHint + "; then: " + c.issueHint(node, true /* force */)
+		return clockHint + "; then: " + c.reissueHint(node)
 	}
 	return bus.Command("unibusctl pki renew --dir %s --inventory %s --yes", c.dir, c.inventoryName()) +
-		"; if no node runs: " + c.issueHint(node, true /* force */)
+		"; if no node runs: " + c.reissueHint(node)
 }
 
 // rotateHint tells the operator how to fix a CA that has expired, expires soon or isn't valid yet. Usually the fix is

@@ -41,8 +41,18 @@ func Names(changes []Change) []string {
 }
 
 // Install writes the files that are missing or differ into the local directory etcDir, each atomically, and returns
-// those changes sorted by name. It never removes a file. With dryRun, it only returns the changes.
-func Install(files []File, etcDir string, dryRun bool) ([]Change, error) {
+// those changes sorted by name. It never removes a file.
+func Install(files []File, etcDir string) ([]Change, error) {
+	return visitChanged(files, etcDir, func(f File, target string) error { return f.write(etcDir, target) })
+}
+
+// PlanInstall returns the changes that Install would make.
+func PlanInstall(files []File, etcDir string) ([]Change, error) {
+	return visitChanged(files, etcDir, func(File, string) error { return nil })
+}
+
+// visitChanged calls visit for each file that is missing or differs in etcDir, sorted by name, and returns those changes.
+func visitChanged(files []File, etcDir string, visit func(f File, target string) error) ([]Change, error) {
 	var changes []Change
 	for _, f := range slices.SortedFunc(slices.Values(files), func(a, b File) int { return strings.Compare(a.Name, b.Name) }) {
 		target := filepath.Join(etcDir, filepath.FromSlash(f.Name))
@@ -55,10 +65,7 @@ func Install(files []File, etcDir string, dryRun bool) ([]Change, error) {
 		}
 
 		changes = append(changes, Change{File: f, Target: Target{Path: target, Mode: f.Mode}, Action: action})
-		if dryRun {
-			continue
-		}
-		if err := f.write(etcDir, target); err != nil {
+		if err := visit(f, target); err != nil {
 			return nil, err
 		}
 	}

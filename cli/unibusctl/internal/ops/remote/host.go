@@ -98,7 +98,7 @@ type Change struct {
 // differs from the inventory, or if the changes cannot be installed there.
 func (h *Host) Compare(ctx context.Context, files []File) ([]Change, error) {
 	if h.IsLocal() {
-		return Install(files, h.EtcDir, true /* dryRun */)
+		return PlanInstall(files, h.EtcDir)
 	}
 
 	probe, err := h.Probe(ctx, files)

@@ -199,7 +199,7 @@ func TestInstallBacksUpReplacedFiles(t *testing.T) {
 		{Name: "tls/server.crt", Mode: 0o644, Data: []byte("old")},
 		{Name: "tls/client-ca.crt", Mode: 0o644, Data: []byte("same")},
 	}
-	if _, err := Install(files, etc, false); err != nil {
+	if _, err := Install(files, etc); err != nil {
 		t.Fatal(err)
 	}
 	hosts, err := Hosts(&inventory.Inventory{Nodes: []inventory.Node{{Name: "n1"}}}, Access{Local: local})
@@ -238,7 +238,7 @@ func TestInstallChangesNothingWithoutBackup(t *testing.T) {
 		{Name: "tls/server.crt", Mode: 0o644, Data: []byte("old")},
 		{Name: "nats/nats-server.conf", Mode: 0o644, Data: []byte("old")},
 	}
-	if _, err := Install(files, filepath.Join(local, "n1", "etc"), false); err != nil {
+	if _, err := Install(files, filepath.Join(local, "n1", "etc")); err != nil {
 		t.Fatal(err)
 	}
 	hosts, err := Hosts(&inventory.Inventory{Nodes: []inventory.Node{{Name: "n1"}}}, Access{Local: local})

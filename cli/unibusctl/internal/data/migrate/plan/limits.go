@@ -170,7 +170,7 @@ func (p *planner) reportJetStreamLimits(a *Account, wanted bus.AppAccountLimits)
 		})
 	}
 
-	users := a.usernamesWhere(func(program *Program) bool { return mayUse(program.Rights, true /* publish */, "$JS.API.>") })
+	users := a.usernamesWhere(func(program *Program) bool { return mayPublish(program.Rights, "$JS.API.>") })
 	if !a.old.HasJetStream && len(a.streams) == 0 && len(users) > 0 {
 		p.addFinding(Finding{
 			Kind: MoreRights, At: at, Who: users,

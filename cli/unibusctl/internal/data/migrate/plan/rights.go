@@ -191,7 +191,7 @@ func (p *planner) reportStricterDenies(program *Program) {
 		//   - It isn't ">", which leaves no subscription that could get around it.
 		//   - It has a wildcard (* or >), or a queue group, which follows a space or tab.
 		//   - The allow list covers some of its subjects, so that the deny makes a difference.
-		if deny != ">" && strings.ContainsAny(deny, "*> \t") && mayUse(allowOnly, false /* subscribe */, subject) {
+		if deny != ">" && strings.ContainsAny(deny, "*> \t") && maySubscribe(allowOnly, subject) {
 			p.addFinding(Finding{
 				Kind: FewerRights, At: []string{program.old.At}, Who: []string{string(program.Handle)}, Subjects: []string{subject},
 				What: "Older servers, such as 2.9, deliver some subjects that a pattern with wildcards or a queue group denies. " +
@@ -202,23 +202,27 @@ func (p *planner) reportStricterDenies(program *Program) {
 	}
 }
 
-// mayUse reports whether rights allow publishing (or, if isPublishing is false, subscribing) to at least some of the
-// subjects that pattern matches.
-func mayUse(rights bus.AccountRights, isPublishing bool, pattern string) bool {
-	// Permissions returns the publish and the subscribe patterns. Start with the latter.
-	publish, patterns := rights.Permissions()
-	if isPublishing {
-		patterns = publish
-	}
+// mayPublish reports whether rights allow publishing to at least some of the subjects that pattern matches.
+func mayPublish(rights bus.AccountRights, pattern string) bool {
+	publish, _ := rights.Permissions()
+	return allowsSome(publish.Allow, publish.Deny, pattern)
+}
 
-	allowed := patterns.Allow
+// maySubscribe reports whether rights allow subscribing to at least some of the subjects that pattern matches.
+func maySubscribe(rights bus.AccountRights, pattern string) bool {
+	_, subscribe := rights.Permissions()
+	return allowsSome(subscribe.Allow, subscribe.Deny, pattern)
+}
+
+// allowsSome reports whether some of the subjects that pattern matches are allowed and not denied.
+func allowsSome(allowed, denied []string, pattern string) bool {
 	if len(allowed) == 0 {
 		allowed = []string{">"} // an empty list allows everything
 	}
 	return slices.ContainsFunc(allowed, func(allow string) bool {
 		subject, _, _ := strings.Cut(allow, " ") // drop the queue group
 		overlap, overlaps := wildcard.Intersect(subject, pattern)
-		return overlaps && !slices.ContainsFunc(patterns.Deny, func(deny string) bool { return wildcard.Covers(deny, overlap) })
+		return overlaps && !slices.ContainsFunc(denied, func(deny string) bool { return wildcard.Covers(deny, overlap) })
 	})
 }
 

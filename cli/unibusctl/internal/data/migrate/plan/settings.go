@@ -141,7 +141,7 @@ func (p *planner) affectedBySetting(setting oldconf.Setting, explained explanati
 	case setting.Name == "jetstream.domain": // affects every application that may use JetStream
 		for _, a := range p.Accounts {
 			if a.old.HasJetStream {
-				who = append(who, a.usernamesWhere(func(program *Program) bool { return mayUse(program.Rights, true /* publish */, "$JS.>") })...)
+				who = append(who, a.usernamesWhere(func(program *Program) bool { return mayPublish(program.Rights, "$JS.>") })...)
 			}
 		}
 	}

@@ -89,10 +89,10 @@ func (a *Account) usersOfImport(i oldconf.Import) []string {
 	local := destinationPattern(i.As) // the subjects as they appear in this account
 
 	// Calling a service takes permission to publish. Any other import takes permission to subscribe.
-	users := a.usernamesWhere(func(program *Program) bool { return mayUse(program.Rights, i.IsService, local) })
 	if i.IsService {
-		return users
+		return a.usernamesWhere(func(program *Program) bool { return mayPublish(program.Rights, local) })
 	}
+	users := a.usernamesWhere(func(program *Program) bool { return maySubscribe(program.Rights, local) })
 	return append(users, a.streamsStoring(local)...)
 }
 
@@ -211,7 +211,7 @@ func (p *planner) reportMappings(a *Account) {
 		var publishers, streams []string
 		for _, destination := range mapping.Destinations {
 			pattern := destinationPattern(destination)
-			publishers = append(publishers, a.usernamesWhere(func(program *Program) bool { return mayUse(program.Rights, true /* publish */, pattern) })...)
+			publishers = append(publishers, a.usernamesWhere(func(program *Program) bool { return mayPublish(program.Rights, pattern) })...)
 			streams = append(streams, a.streamsStoring(pattern)...)
 		}
 

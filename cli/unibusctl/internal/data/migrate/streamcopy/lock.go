@@ -1,7 +1,6 @@
 package streamcopy
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"sync/atomic"
@@ -61,7 +60,10 @@ func tryLock(ctx context.Context, nc *nats.Conn) (isTaken bool, err error) {
 	}
 
 	// Give the subscriptions time to reach the other nodes.
-	if err := cmp.Or(nc.Flush(), tick.Pause(ctx, lockDelay)); err != nil {
+	if err := nc.Flush(); err != nil {
+		return false, err
+	}
+	if err := tick.Pause(ctx, lockDelay); err != nil {
 		return false, err
 	}
 

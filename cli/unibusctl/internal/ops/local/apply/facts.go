@@ -56,7 +56,7 @@ func (d *driver) isAnythingDue(ctx context.Context) (bool, error) {
 	}
 
 	for _, n := range d.LocalNodes() {
-		changes, err := remote.Install(files[n.Name], d.Path(n.Name, "etc"), true /* dryRun */)
+		changes, err := remote.PlanInstall(files[n.Name], d.Path(n.Name, "etc"))
 		if err != nil || len(changes) > 0 {
 			return true, err
 		}
