@@ -29,7 +29,7 @@ var auditorControls = []Control{
 	},
 	{
 		"routine-actor", "an admin hides a change among the entries of doctor, which the audit log's screens leave out",
-		[]Edit{{"cli/unibusctl/internal/selftest/selftest.go", `if e.Actor != record.DirectActor {`, `if false {`}},
+		[]Edit{{"cli/unibusctl/internal/selftest/selftest.go", `if e.Actor != record.DirectActor {`, `if false && e.Actor != record.DirectActor {`}},
 		[]Test{{Dir: "cli/unibusctl/internal/selftest", Name: "TestIsRoutine", WantMessage: "an admin's change"}},
 	},
 }

@@ -49,7 +49,7 @@ var connectionLimitControls = []Control{
 	},
 	{
 		"limit-delegation", "an admin with an expiry lifts the limit of a permanent grant",
-		[]Edit{{"internal/control/transition/grant_widening.go", "!allowsAllOf(before, after)", "!before.Includes(after.AccountRights)"}},
+		[]Edit{{"internal/control/transition/grant_widening.go", "!allowsAllOf(before, after)", "!natsperm.Includes(before.AccountRights, after.AccountRights)"}},
 		[]Test{{Dir: "internal/control/change", Name: "TestHigherConnectionLimitIsWider"}},
 	},
 }

@@ -51,7 +51,7 @@ var networks = []Control{
 	},
 	{
 		"addresses-own-ca", "a load balancer with a public certificate moves profiles to another host permanently",
-		[]Edit{{"bus/client/addresses.go", " || p.CA == protocol.SystemCA {", " {"}},
+		[]Edit{{"bus/client/addresses.go", "p.CA == protocol.SystemCA {", "(false && p.CA == protocol.SystemCA) {"}},
 		[]Test{{Dir: "bus/client", Name: "TestWhichClientsLearnAddresses"}},
 	},
 	{

@@ -71,13 +71,14 @@ func TestJSONOutput(t *testing.T) {
 	}
 	tree := fstest.MapFS{
 		"docs/reference/openapi.json": source(`{"components": {"schemas": {"User": {}}}}`),
+		"internal/q/a.go":             source(`package q`),
 		"bus/a.go":                    source(`package bus; type User struct{}; type Key [32]byte; func (Key) MarshalText() {}`),
 		"cli/p/a.go": source(`package p
 			import "unibus.internal/bus"
 			type report struct {
 				extent
 				Key    bus.Key    'json:"key,omitempty" doc:"A *key."'
-				Users  []record.User 'json:"users"'
+				Users  []bus.User 'json:"users"'
 				Old    *extent    'json:"old"'
 				New    []extent   'json:"new"'
 				Secret string     'json:"-"'

@@ -489,7 +489,9 @@ func (d *certDeployer) updateNodes(ctx context.Context, lock remote.Lock, r *pre
 		result, err := d.updateNode(ctx, lock, r.hostOf(s), backupID, reload)
 		result.Reload = s.Reload
 		if s.Reload && err == nil {
-			result.Clients, result.Dropped, result.ReconnectMS = r.reloaded.Clients, r.reloaded.Dropped, r.reloaded.ReconnectMS
+			result.Clients = r.reloaded.Clients
+			result.Dropped = r.reloaded.Dropped
+			result.ReconnectMS = r.reloaded.ReconnectMS
 		}
 		results = append(results, result)
 		return err

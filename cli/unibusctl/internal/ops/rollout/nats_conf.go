@@ -25,9 +25,9 @@ type RolledBack struct {
 	report error // for the operator
 }
 
-func (e *RolledBack) Error() string { return e.report.Error() }
+func (r *RolledBack) Error() string { return r.report.Error() }
 
-func (e *RolledBack) Unwrap() error { return e.report }
+func (r *RolledBack) Unwrap() error { return r.report }
 
 func isNATSConfEdit(c applied.Change) bool { return c.Item.Kind() == applied.NATSConf }
 

@@ -97,40 +97,40 @@ func New(cfg Config) *Handler {
 }
 
 // Stop releases the readers that are waiting for messages. Call it only once.
-func (wh *Handler) Stop() { close(wh.stopping) }
+func (handler *Handler) Stop() { close(handler.stopping) }
 
 // Serve handles POST /hooks, which stores a message in a room, and GET /read, which reads a room's messages. It sets
 // response headers, but leaves sending the response to the caller.
-func (wh *Handler) Serve(x *Exchange) Response {
+func (handler *Handler) Serve(x *Exchange) Response {
 	if x.Request.URL.Path == ReadPath {
-		return wh.handleRead(x)
+		return handler.handleRead(x)
 	}
-	return wh.handlePost(x)
+	return handler.handlePost(x)
 }
 
 // handlePost serves a webhook POST, which stores the body as a message in the hook's room. It checks the secret before
 // buffering any of the body, so that unauthenticated clients use no memory. Every invalid secret gets the same response
-// and costs one map lookup. The string passed to wh.unavailable is the reason for its 503 response.
-func (wh *Handler) handlePost(x *Exchange) Response {
+// and costs one map lookup. The string passed to handler.unavailable is the reason for its 503 response.
+func (handler *Handler) handlePost(x *Exchange) Response {
 	if x.Request.Method != http.MethodPost {
 		x.Writer.Header().Set("Allow", http.MethodPost)
 		return Response{Status: http.StatusMethodNotAllowed, text: "a hook takes POST"}
 	}
 	if !x.Gate.AllowAddress() {
-		return wh.unavailable(x, "rate_address")
+		return handler.unavailable(x, "rate_address")
 	}
 
 	// Look up the hook. Recheck fails if this node's copy of the access data may be stale.
 	var hookAccess *access.Access
 	var signature *signedBody
-	if err := wh.view.Recheck(func(state access.State) error {
+	if err := handler.view.Recheck(func(state access.State) error {
 		hookAccess, signature = authenticateHook(state, x.Request)
 		return nil
 	}); err != nil {
-		return wh.unavailable(x, "no_lease")
+		return handler.unavailable(x, "no_lease")
 	}
 	if hookAccess == nil {
-		return wh.rejectSecret(x)
+		return handler.rejectSecret(x)
 	}
 
 	topic := hookAccess.User.Hook.Topic
@@ -148,7 +148,7 @@ func (wh *Handler) handlePost(x *Exchange) Response {
 	} else {
 		x.Gate.MarkAuthenticated(hookAccess.User.Key)
 	}
-	return wh.ingestMessage(x, hookAccess, topic)
+	return handler.ingestMessage(x, hookAccess, topic)
 }
 
 // authenticateHook returns the access of the webhook that the request identifies, or nil if it has no valid
@@ -172,14 +172,14 @@ func authenticateHook(state access.State, r *http.Request) (*access.Access, *sig
 	return nil, nil
 }
 
-func (wh *Handler) rejectSecret(x *Exchange) Response {
+func (handler *Handler) rejectSecret(x *Exchange) Response {
 	x.Gate.CountRejectedSecret()
 	x.Reason = "hook"
 	return Response{Status: http.StatusNotFound, text: unknownHookText}
 }
 
 // unavailable returns a 503 response without a body, and explains reason in a header.
-func (wh *Handler) unavailable(x *Exchange, reason string) Response {
+func (handler *Handler) unavailable(x *Exchange, reason string) Response {
 	x.Reason = reason
 	x.Writer.Header().Set(reasonHeader, cmp.Or(reasonTexts[reason], reason))
 	return unavailableResponse
@@ -222,59 +222,59 @@ func headerSecret(r *http.Request) string {
 // It needs up to four kinds of slot, and answers "unavailable" if it doesn't get one: one for a large body, one while
 // it reads the body, one (in flight) for the rest of the work, and one while it parses. The first and the third are
 // charged to the hook's creator, or to the hook itself if the request is signed or the creator has no user key.
-func (wh *Handler) ingestMessage(x *Exchange, hookAccess *access.Access, topic string) Response {
+func (handler *Handler) ingestMessage(x *Exchange, hookAccess *access.Access, topic string) Response {
 	signature, _ := x.Request.Body.(*signedBody) // nil if a secret has authenticated the request
 
 	// Charge the creator's current key, so that hooks created under an earlier key share the same slots. A signed
 	// request isn't verified yet, and must not use the creator's slots.
 	rateKey := hookAccess.User.Key
 	if creator, err := bus.ParseUserKey(hookAccess.User.CreatedBy); err == nil && signature == nil {
-		rateKey = wh.view.State().Person(creator).Key
+		rateKey = handler.view.State().Person(creator).Key
 	}
 
 	// Read the body.
 	if n := x.Request.ContentLength; n < 0 || n > largeHookBodySize {
-		release, err := wh.largeBodies.Acquire(rateKey)
+		release, err := handler.largeBodies.Acquire(rateKey)
 		if err != nil {
-			return wh.unavailable(x, "concurrency")
+			return handler.unavailable(x, "concurrency")
 		}
 		defer release()
 	}
 	releaseReader, err := x.Gate.AcquireBodyReader()
 	if err != nil {
-		return wh.unavailable(x, "concurrency")
+		return handler.unavailable(x, "concurrency")
 	}
 	received, err := readHookBody(x.Request.Header, x.Request.Body)
 	releaseReader()
 	if err != nil {
-		return wh.unavailable(x, "body")
+		return handler.unavailable(x, "body")
 	}
 
 	// A signature can be verified only now that the whole body has been read. If there is none, a secret has already
 	// authenticated the request, and isValid returns true.
 	if !signature.isValid() {
-		return wh.rejectSecret(x)
+		return handler.rejectSecret(x)
 	}
 	if signature != nil {
 		x.Gate.MarkAuthenticated(hookAccess.User.Key)
 	}
 
-	releaseInFlight, err := wh.inFlight.Acquire(rateKey)
+	releaseInFlight, err := handler.inFlight.Acquire(rateKey)
 	if err != nil {
-		return wh.unavailable(x, "concurrency")
+		return handler.unavailable(x, "concurrency")
 	}
 	defer releaseInFlight()
 
 	envelope := recorder.Message{Sender: hookAccess.User.Key, RateKey: rateKey, Topic: topic}
-	return wh.storeBody(x, hookAccess.User, envelope, received)
+	return handler.storeBody(x, hookAccess.User, envelope, received)
 }
 
 // storeBody turns the body that the webhook hookUser has sent into a message, and stores it with the sender and topic of
 // envelope.
-func (wh *Handler) storeBody(x *Exchange, hookUser record.User, envelope recorder.Message, received hookBody) Response {
+func (handler *Handler) storeBody(x *Exchange, hookUser record.User, envelope recorder.Message, received hookBody) Response {
 	body, err := received.text(x.Request.Header)
 	if errors.Is(err, errHookBodyTooLarge) {
-		return wh.rejectOversized(x, hookUser, envelope, received.oversizedAlert, err.Error())
+		return handler.rejectOversized(x, hookUser, envelope, received.oversizedAlert, err.Error())
 	}
 	if err != nil {
 		return Response{Status: http.StatusBadRequest, text: err.Error()}
@@ -282,34 +282,34 @@ func (wh *Handler) storeBody(x *Exchange, hookUser record.User, envelope recorde
 	if len(body) == 0 {
 		return Response{Status: http.StatusBadRequest, text: "the message is empty"}
 	}
-	parsed, ok := wh.parseMessage(x.Request.Context(), envelope.Topic, body, hookUser.Hook.Template)
+	parsed, ok := handler.parseMessage(x.Request.Context(), envelope.Topic, body, hookUser.Hook.Template)
 	if !ok {
-		return wh.unavailable(x, "concurrency")
+		return handler.unavailable(x, "concurrency")
 	}
 
-	response := wh.storeMessage(x, hookUser, envelope, parsed)
+	response := handler.storeMessage(x, hookUser, envelope, parsed)
 	if response.Status == http.StatusRequestEntityTooLarge {
-		return wh.rejectOversized(x, hookUser, envelope, hook.ReadOversized(bytes.NewReader(body)), response.text)
+		return handler.rejectOversized(x, hookUser, envelope, hook.ReadOversized(bytes.NewReader(body)), response.text)
 	}
 	return response
 }
 
 // storeMessage stores parsed in the room of the webhook hookUser, with the sender and topic of toStore. If the message is
 // too large, the response has status 413, and its text is only the cause.
-func (wh *Handler) storeMessage(x *Exchange, hookUser record.User, toStore recorder.Message, parsed hook.Message) Response {
+func (handler *Handler) storeMessage(x *Exchange, hookUser record.User, toStore recorder.Message, parsed hook.Message) Response {
 	hookConfig := hookUser.Hook
 
 	// Complete the message, and encode it.
-	parsed.Text += expiryWarning(hookUser, wh.now())
-	room, _, _ := wh.view.State().Room(hookConfig.Room)
+	parsed.Text += expiryWarning(hookUser, handler.now())
+	room, _, _ := handler.view.State().Room(hookConfig.Room)
 	if !parsed.Alerts { // a hook can't tell a retry from a repeated event, so only alerts keep the ID that deduplicates them
 		parsed.ID = nuid.Next()
 	}
 	if hookConfig.ExpectSeconds > 0 { // the hook is expected to send regularly
-		parsed = asHeartbeat(parsed, hookConfig.ExpectSeconds, wh.now())
+		parsed = asHeartbeat(parsed, hookConfig.ExpectSeconds, handler.now())
 	}
 	data, header := encodeHookMessage(parsed)
-	if limit := wh.recorder.MaxPayload(room.Retention); len(data) > limit {
+	if limit := handler.recorder.MaxPayload(room.Retention); len(data) > limit {
 		return tooLargeResponse(fmt.Sprintf("the message takes %d bytes, and room %s accepts at most %d", len(data), hookConfig.Room, limit))
 	}
 
@@ -317,16 +317,16 @@ func (wh *Handler) storeMessage(x *Exchange, hookUser record.User, toStore recor
 	ctx := context.WithoutCancel(x.Request.Context())
 	toStore.Header = header
 	toStore.Data = data
-	result := wh.recorder.PublishWithRetry(ctx, hookConfig.Room, toStore)
+	result := handler.recorder.PublishWithRetry(ctx, hookConfig.Room, toStore)
 
 	// An alert that fires, is resolved and fires again has the same content as the first time, and so is rejected as a
 	// duplicate. Store it under a new ID.
 	if result.Duplicate {
-		if seq, ok := wh.hasAlertReturned(ctx, hookConfig.Room, toStore, parsed); ok {
+		if seq, ok := handler.hasAlertReturned(ctx, hookConfig.Room, toStore, parsed); ok {
 			// Build the new ID from the start of the old one and the newest sequence number, so that every sender of
 			// this alert derives the same ID. header is the map in toStore, so this changes that message.
 			header[protocol.MessageIDHeader] = []string{fmt.Sprintf("%s-%d", parsed.ID[:40], seq)}
-			result = wh.recorder.PublishWithRetry(ctx, hookConfig.Room, toStore)
+			result = handler.recorder.PublishWithRetry(ctx, hookConfig.Room, toStore)
 		}
 	}
 
@@ -341,7 +341,7 @@ func (wh *Handler) storeMessage(x *Exchange, hookUser record.User, toStore recor
 	case result.Code == bus.Invalid:
 		return Response{Status: http.StatusBadRequest, text: result.Detail}
 	}
-	response := wh.unavailable(x, "not_stored")
+	response := handler.unavailable(x, "not_stored")
 	x.Writer.Header().Set(reasonHeader, result.Detail)
 	return response
 }
@@ -352,7 +352,7 @@ func tooLargeResponse(text string) Response {
 
 // rejectOversized rejects a message that the room could never store whole. cause gives the limit that it exceeds. If the
 // message was a notification of alerts, alert is not nil, and is stored in its place so that somebody is paged.
-func (wh *Handler) rejectOversized(
+func (handler *Handler) rejectOversized(
 	x *Exchange, hookUser record.User, envelope recorder.Message, alert *hook.Message, cause string,
 ) Response {
 	if alert == nil {
@@ -360,7 +360,7 @@ func (wh *Handler) rejectOversized(
 	}
 
 	// After a temporary failure, the sender must get the status that makes it retry.
-	if response := wh.storeMessage(x, hookUser, envelope, *alert); response.Status != http.StatusOK {
+	if response := handler.storeMessage(x, hookUser, envelope, *alert); response.Status != http.StatusOK {
 		return response
 	}
 	return tooLargeResponse("the notification was not stored: " + cause +
@@ -371,8 +371,8 @@ func (wh *Handler) rejectOversized(
 // earlier state, such as firing again after being resolved. The alert must then be stored again. sent is m in its
 // published form, and supplies the sender and topic. seq is the sequence number of the hook's newest message on that
 // topic.
-func (wh *Handler) hasAlertReturned(ctx context.Context, room bus.RoomID, sent recorder.Message, m hook.Message) (seq uint64, ok bool) {
-	last, err := wh.recorder.LastMessage(ctx, room, sent.Sender, sent.Topic)
+func (handler *Handler) hasAlertReturned(ctx context.Context, room bus.RoomID, sent recorder.Message, m hook.Message) (seq uint64, ok bool) {
+	last, err := handler.recorder.LastMessage(ctx, room, sent.Sender, sent.Topic)
 	if err != nil {
 		return 0, false
 	}
@@ -410,12 +410,12 @@ func encodeHookMessage(m hook.Message) (data []byte, header nats.Header) {
 
 // parseMessage converts a webhook's body to a message, using the hook's text template if it has one. To bound memory
 // use, only a few bodies are parsed at a time. It returns false if no parser slot becomes free in time.
-func (wh *Handler) parseMessage(ctx context.Context, topic string, body []byte, template string) (hook.Message, bool) {
+func (handler *Handler) parseMessage(ctx context.Context, topic string, body []byte, template string) (hook.Message, bool) {
 	ctx, cancel := context.WithTimeout(ctx, parseWaitTimeout)
 	defer cancel()
 	select {
-	case wh.parseSem <- struct{}{}:
-		defer func() { <-wh.parseSem }()
+	case handler.parseSem <- struct{}{}:
+		defer func() { <-handler.parseSem }()
 	case <-ctx.Done():
 		return hook.Message{}, false
 	}
@@ -453,8 +453,8 @@ func expiryWarning(u record.User, now time.Time) string {
 // During a period before its expiry, a warning is appended to each of a hook's messages. A hook that sends nothing
 // could still expire unnoticed, and then lose an alert. So if it has been quiet for the first half of that period, the
 // warning is published as a message of its own.
-func (wh *Handler) WarnExpiringHooks(ctx context.Context) {
-	state := wh.view.State()
+func (handler *Handler) WarnExpiringHooks(ctx context.Context) {
+	state := handler.view.State()
 	hooks, _ := state.Hooks(bus.HookQuery{}) // only an unknown user causes an error
 	for _, h := range hooks {
 		hookAccess, err := state.Access(h.SignPub)
@@ -474,8 +474,8 @@ func (wh *Handler) WarnExpiringHooks(ctx context.Context) {
 
 		// The text is made for appending, so drop its leading newline. The callback decides whether the warning is
 		// needed: it is if the hook's last message is from before the period.
-		wh.publishWarning(ctx, h, fmt.Sprintf("expires-%d", hookAccess.User.ExpiresAt.Unix()), text[1:], func() (bool, error) {
-			last, err := wh.recorder.LastMessage(ctx, h.Room, h.SignPub, h.Topic)
+		handler.publishWarning(ctx, h, fmt.Sprintf("expires-%d", hookAccess.User.ExpiresAt.Unix()), text[1:], func() (bool, error) {
+			last, err := handler.recorder.LastMessage(ctx, h.Room, h.SignPub, h.Topic)
 			return err == nil && last.Time.Before(warningStart), err
 		})
 	}
@@ -483,11 +483,11 @@ func (wh *Handler) WarnExpiringHooks(ctx context.Context) {
 
 // publishWarning publishes text to a hook's room with the hook as sender, provided that isNeeded returns true.
 //
-// wh.warned remembers the warnings that are settled, so that later calls with the same id do nothing. The id is also
+// handler.warned remembers the warnings that are settled, so that later calls with the same id do nothing. The id is also
 // the message ID, which deduplicates the warning if another node publishes it concurrently.
-func (wh *Handler) publishWarning(ctx context.Context, h bus.HookInfo, id, text string, isNeeded func() (bool, error)) {
+func (handler *Handler) publishWarning(ctx context.Context, h bus.HookInfo, id, text string, isNeeded func() (bool, error)) {
 	warningKey := h.SignPub.Hex() + id
-	if wh.warned[warningKey] {
+	if handler.warned[warningKey] {
 		return
 	}
 
@@ -497,9 +497,9 @@ func (wh *Handler) publishWarning(ctx context.Context, h bus.HookInfo, id, text 
 			Sender: h.SignPub, RateKey: h.SignPub, Topic: h.Topic,
 			Header: nats.Header{protocol.MessageIDHeader: {id}}, Data: []byte(text),
 		}
-		isOutstanding = wh.recorder.Publish(ctx, h.Room, m).Seq == 0 // it stays outstanding if it wasn't stored, which sequence 0 shows
+		isOutstanding = handler.recorder.Publish(ctx, h.Room, m).Seq == 0 // it stays outstanding if it wasn't stored, which sequence 0 shows
 	}
 
 	// The warning is settled if it was unnecessary or has been stored. After any failure, the next call tries again.
-	wh.warned[warningKey] = err == nil && !isOutstanding
+	handler.warned[warningKey] = err == nil && !isOutstanding
 }

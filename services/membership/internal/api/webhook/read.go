@@ -116,7 +116,7 @@ func lettersOnly(name string) string {
 
 // retryLater returns a 503 response with Retry-After for GET /read. Unlike the 503 for a webhook POST, it has a text
 // body.
-func (wh *Handler) retryLater(x *Exchange, reason, text string) Response {
+func (handler *Handler) retryLater(x *Exchange, reason, text string) Response {
 	x.Reason = reason
 	x.Writer.Header().Set("Retry-After", strconv.Itoa(int(problem.RetryAfter/time.Second)))
 	return Response{Status: http.StatusServiceUnavailable, text: text + "; repeat the request, here or on another node"}
@@ -130,7 +130,7 @@ const noLeaseText = "this node has no quorum"
 //
 // A waiting request must not block access changes. So each response is authorized when it is complete, against the
 // state at that moment.
-func (wh *Handler) handleRead(x *Exchange) Response {
+func (handler *Handler) handleRead(x *Exchange) Response {
 	originErr := allowCrossOrigin(x)
 	if x.Request.Method == http.MethodOptions && x.Request.Header.Get("Access-Control-Request-Method") != "" {
 		return handleReadPreflight(x, originErr)
@@ -144,15 +144,15 @@ func (wh *Handler) handleRead(x *Exchange) Response {
 	}
 
 	if !x.Gate.AllowAddress() {
-		return wh.retryLater(x, "rate_address", "too many requests from this address")
+		return handler.retryLater(x, "rate_address", "too many requests from this address")
 	}
 	secretHash := record.HashHookSecret(headerSecret(x.Request))
-	tokenAccess, err := wh.authorizeReader(secretHash, func(access.State) {})
+	tokenAccess, err := handler.authorizeReader(secretHash, func(access.State) {})
 	if err != nil {
-		return wh.retryLater(x, "no_lease", noLeaseText)
+		return handler.retryLater(x, "no_lease", noLeaseText)
 	}
 	if tokenAccess == nil {
-		return wh.rejectReadToken(x)
+		return handler.rejectReadToken(x)
 	}
 	x.Gate.MarkAuthenticated(tokenAccess.User.Key)
 
@@ -164,76 +164,76 @@ func (wh *Handler) handleRead(x *Exchange) Response {
 		x.Writer.Header().Add(warningHeader, q.warning)
 	}
 
-	return wh.readWithinLimits(x, secretHash, tokenAccess.User, q)
+	return handler.readWithinLimits(x, secretHash, tokenAccess.User, q)
 }
 
 // readWithinLimits serves an authorized read, once it has a slot for a reader that waits or for one that doesn't.
 // tokenUser is the user record of the read token.
-func (wh *Handler) readWithinLimits(x *Exchange, secretHash string, tokenUser record.User, q readQuery) Response {
+func (handler *Handler) readWithinLimits(x *Exchange, secretHash string, tokenUser record.User, q readQuery) Response {
 	// Extend the server's deadlines, which would otherwise end the request while it waits.
 	control := http.NewResponseController(x.Writer)
 	_ = control.SetReadDeadline(time.Now().Add(q.wait + readResponseTimeout))
 	_ = control.SetWriteDeadline(time.Now().Add(q.wait + readResponseTimeout))
 
 	if q.wait > 0 && !q.newest {
-		release, err := wh.longPolls.Acquire(tokenUser.Key)
+		release, err := handler.longPolls.Acquire(tokenUser.Key)
 		if err == nil {
 			defer release()
-			return wh.longPoll(x, secretHash, tokenUser, q)
+			return handler.longPoll(x, secretHash, tokenUser, q)
 		}
 		// The node or this token has used up its long poll slots, and waiting readers must not shut out others. Fall
 		// back to a single read. The pause limits how fast such a reader can poll.
 		x.Writer.Header().Add(warningHeader, "too many readers wait on this node, so this one has waited for a second only")
 		q.wait = 0
 		if tick.Pause(x.Request.Context(), readPollInterval) != nil {
-			return wh.unavailable(x, "gone") // the client has disconnected
+			return handler.unavailable(x, "gone") // the client has disconnected
 		}
 	}
 
 	// Reads that don't wait have their own concurrency limit, per creator of the token. A creator is identified by
 	// their first key, which a key rotation doesn't change.
 	creator, _ := bus.ParseUserKey(tokenUser.CreatedBy) // an owner of the room, so this is a key
-	release, err := wh.shortPolls.Acquire(wh.view.State().Person(creator).First)
+	release, err := handler.shortPolls.Acquire(handler.view.State().Person(creator).First)
 	if err != nil {
-		return wh.retryLater(x, "concurrency", err.Error())
+		return handler.retryLater(x, "concurrency", err.Error())
 	}
 	defer release()
-	return wh.longPoll(x, secretHash, tokenUser, q)
+	return handler.longPoll(x, secretHash, tokenUser, q)
 }
 
 // longPoll reads a room repeatedly, until there is something to return or q.wait has elapsed. hook is the user record
 // of the read token, which determines the room. longPoll checks the token again after each read, and returns early if
 // the server is shutting down.
-func (wh *Handler) longPoll(x *Exchange, secretHash string, hook record.User, q readQuery) Response {
+func (handler *Handler) longPoll(x *Exchange, secretHash string, hook record.User, q readQuery) Response {
 	ctx := x.Request.Context()
 	room := hook.Hook.Room
 	for deadline := time.Now().Add(q.wait); ; {
 		isLastAttempt := q.newest || !time.Now().Add(readPollInterval).Before(deadline) // from=new asks only for the current cursor, so there is nothing to wait for
 		select {
-		case <-wh.stopping:
+		case <-handler.stopping:
 			isLastAttempt = true
 		default:
 		}
 
 		// Encode the response against the same state with which the token is checked.
-		result, err := wh.readPage(ctx, hook, q, isLastAttempt)
+		result, err := handler.readPage(ctx, hook, q, isLastAttempt)
 		var lines *bytes.Buffer
-		tokenAccess, leaseErr := wh.authorizeReader(secretHash, func(state access.State) { lines = encodeReadResponse(state, room, q, result) })
+		tokenAccess, leaseErr := handler.authorizeReader(secretHash, func(state access.State) { lines = encodeReadResponse(state, room, q, result) })
 		switch {
 		case leaseErr != nil:
-			return wh.retryLater(x, "no_lease", noLeaseText)
+			return handler.retryLater(x, "no_lease", noLeaseText)
 		case tokenAccess == nil:
-			return wh.rejectReadToken(x)
+			return handler.rejectReadToken(x)
 		case err == nil && result.resumeAt > 0: // the cursor is invalid, as after a restore
 			return Response{Status: http.StatusConflict, text: result.conflictText(room)}
 		case err == nil && (isLastAttempt || result.advances()):
 			return Response{Status: http.StatusOK, lines: lines}
 		case isLastAttempt:
-			return wh.retryLater(x, "not_read", fmt.Sprintf("room %s cannot be read now", room))
+			return handler.retryLater(x, "not_read", fmt.Sprintf("room %s cannot be read now", room))
 		}
 
 		if tick.Pause(ctx, readPollInterval) != nil {
-			return wh.unavailable(x, "gone") // the client has disconnected
+			return handler.unavailable(x, "gone") // the client has disconnected
 		}
 	}
 }
@@ -241,8 +241,8 @@ func (wh *Handler) longPoll(x *Exchange, secretHash string, hook record.User, q 
 // authorizeReader looks up the read token whose secret has the given hash. If the token is valid, it calls fn with the
 // state used for the check and returns the token's access; otherwise it returns nil. An error means that this node has
 // lost contact with a quorum, so its state may be stale.
-func (wh *Handler) authorizeReader(hash string, fn func(state access.State)) (a *access.Access, err error) {
-	err = wh.view.Recheck(func(state access.State) error {
+func (handler *Handler) authorizeReader(hash string, fn func(state access.State)) (a *access.Access, err error) {
+	err = handler.view.Recheck(func(state access.State) error {
 		a = access.LookupReadToken(state, hash)
 		if a != nil {
 			fn(state)
@@ -252,8 +252,8 @@ func (wh *Handler) authorizeReader(hash string, fn func(state access.State)) (a 
 	return a, err
 }
 
-func (wh *Handler) rejectReadToken(x *Exchange) Response {
-	resp := wh.rejectSecret(x)
+func (handler *Handler) rejectReadToken(x *Exchange) Response {
+	resp := handler.rejectSecret(x)
 	resp.text = unknownReadTokenText
 	return resp
 }
@@ -261,9 +261,9 @@ func (wh *Handler) rejectReadToken(x *Exchange) Response {
 // roomEndsBefore reports whether a room's last sequence is lower than a reader's cursor, and if so returns that
 // sequence. It checks three times, because a new stream leader may briefly report an old sequence. An error counts as
 // false.
-func (wh *Handler) roomEndsBefore(ctx context.Context, room bus.RoomID, cursorSeq uint64) (lastSeq uint64, endsBefore bool) {
+func (handler *Handler) roomEndsBefore(ctx context.Context, room bus.RoomID, cursorSeq uint64) (lastSeq uint64, endsBefore bool) {
 	for range 3 {
-		_, end, err := wh.recorder.MayReuseSince(ctx, room)
+		_, end, err := handler.recorder.MayReuseSince(ctx, room)
 		if err != nil || end >= cursorSeq || tick.Pause(ctx, readPollInterval) != nil {
 			return 0, false
 		}

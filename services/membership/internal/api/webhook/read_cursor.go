@@ -44,9 +44,9 @@ func (r readResult) conflictText(room bus.RoomID) string {
 // It then checks whether the room was restored from a backup, which can invalidate the cursor. Checking after the read
 // ensures that no restore is missed. isFinal means that the result will be sent even if it is empty. Without it, an
 // empty result makes the caller wait and try again.
-func (wh *Handler) readPage(ctx context.Context, tokenUser record.User, q readQuery, isFinal bool) (out readResult, err error) {
+func (handler *Handler) readPage(ctx context.Context, tokenUser record.User, q readQuery, isFinal bool) (out readResult, err error) {
 	room := tokenUser.Hook.Room
-	out, err = wh.readAtCursor(ctx, room, q)
+	out, err = handler.readAtCursor(ctx, room, q)
 	if err != nil {
 		return out, err
 	}
@@ -54,20 +54,20 @@ func (wh *Handler) readPage(ctx context.Context, tokenUser record.User, q readQu
 	// Check for a restore.
 	switch {
 	case !q.at.IsZero() && !q.newest: // a cursor with a timestamp reveals a restore exactly, so nothing more is needed
-		return wh.rewindByTime(ctx, room, out)
+		return handler.rewindByTime(ctx, room, out)
 	case !out.advances() && !isFinal: // the page is empty and won't be sent, so leave the check to a later try
 		return out, nil
 	}
 
 	// The cursor is only a sequence number. A non-zero resumeAt rejects it, and tells the reader where to continue.
-	out.resumeAt, err = wh.checkSequenceCursor(ctx, tokenUser, q)
+	out.resumeAt, err = handler.checkSequenceCursor(ctx, tokenUser, q)
 	if err != nil || out.resumeAt > 0 {
 		return out, err
 	}
 
 	// An empty page may mean that the cursor lies beyond the end of the room. Reject that too.
 	if !out.advances() && !q.newest {
-		if lastSeq, isPastEnd := wh.roomEndsBefore(ctx, room, q.after); isPastEnd {
+		if lastSeq, isPastEnd := handler.roomEndsBefore(ctx, room, q.after); isPastEnd {
 			out.resumeAt = lastSeq + 1
 			out.pastEnd = true
 		}
@@ -77,19 +77,19 @@ func (wh *Handler) readPage(ctx context.Context, tokenUser record.User, q readQu
 
 // readAtCursor reads the messages that follow the cursor q. For from=new it returns no messages, only a cursor at the end
 // of the room.
-func (wh *Handler) readAtCursor(ctx context.Context, room bus.RoomID, q readQuery) (out readResult, err error) {
+func (handler *Handler) readAtCursor(ctx context.Context, room bus.RoomID, q readQuery) (out readResult, err error) {
 	out = readResult{after: q.after, at: q.at}
 	if !q.newest {
-		out.Page, err = wh.recorder.Messages(ctx, room, q.after, time.Time{} /* any time */, recorder.MaxMessages)
+		out.Page, err = handler.recorder.Messages(ctx, room, q.after, time.Time{} /* any time */, recorder.MaxMessages)
 		return out, err
 	}
 
-	newest, err := wh.recorder.Latest(ctx, room, 1)
+	newest, err := handler.recorder.Latest(ctx, room, 1)
 	if err != nil {
 		return out, err
 	}
 	out.after = newest.Last
-	out.at = wh.now()
+	out.at = handler.now()
 	if len(newest.Messages) > 0 {
 		out.at = newest.Messages[0].Time
 	}
@@ -99,9 +99,9 @@ func (wh *Handler) readAtCursor(ctx context.Context, room bus.RoomID, q readQuer
 // rewindByTime checks a cursor that has both a sequence (r.after) and a timestamp (r.at). If a message at or before
 // that sequence was stored after the timestamp, the room was restored from a backup and has reused sequence numbers.
 // rewindByTime then moves the cursor back to that message and reads the page again. Otherwise it returns r unchanged.
-func (wh *Handler) rewindByTime(ctx context.Context, room bus.RoomID, r readResult) (readResult, error) {
+func (handler *Handler) rewindByTime(ctx context.Context, room bus.RoomID, r readResult) (readResult, error) {
 	// Find the first message that was stored after the cursor's timestamp.
-	newer, err := wh.recorder.Messages(ctx, room, 0 /* any sequence */, r.at.Add(1), 1 /* limit */)
+	newer, err := handler.recorder.Messages(ctx, room, 0 /* any sequence */, r.at.Add(1), 1 /* limit */)
 	switch {
 	case err != nil:
 		return r, err
@@ -114,7 +114,7 @@ func (wh *Handler) rewindByTime(ctx context.Context, room bus.RoomID, r readResu
 
 	r.after = newer.Messages[0].Seq - 1
 	r.restored = true
-	r.Page, err = wh.recorder.Messages(ctx, room, r.after, time.Time{} /* any time */, recorder.MaxMessages)
+	r.Page, err = handler.recorder.Messages(ctx, room, r.after, time.Time{} /* any time */, recorder.MaxMessages)
 	return r, err
 }
 
@@ -126,14 +126,14 @@ func (wh *Handler) rewindByTime(ctx context.Context, room bus.RoomID, r readResu
 // may predate the restore, and would then skip the new messages 101 to 120. So every cursor above 101 is rejected
 // until the reader has rewound, by reading once from 101 or earlier. This function stores that fact in the cluster when
 // it happens.
-func (wh *Handler) checkSequenceCursor(ctx context.Context, tokenUser record.User, q readQuery) (resume uint64, err error) {
+func (handler *Handler) checkSequenceCursor(ctx context.Context, tokenUser record.User, q readQuery) (resume uint64, err error) {
 	room := tokenUser.Hook.Room
-	store := wh.store
+	store := handler.store
 
 	// A restore creates the room's stream anew. So there has been none in the token's lifetime unless the stream is
 	// newer than the token. Also ignore a restore so old that the record of the reader's rewind may have expired.
-	streamCreated, lastSeq, err := wh.recorder.MayReuseSince(ctx, room)
-	if err != nil || !streamCreated.After(tokenUser.CreatedAt) || wh.now().Sub(streamCreated) > change.RewindTTL {
+	streamCreated, lastSeq, err := handler.recorder.MayReuseSince(ctx, room)
+	if err != nil || !streamCreated.After(tokenUser.CreatedAt) || handler.now().Sub(streamCreated) > change.RewindTTL {
 		return 0, err
 	}
 	if hasRewound, err := change.HasRewound(ctx, store, tokenUser.Key, streamCreated); err != nil || hasRewound {
@@ -141,7 +141,7 @@ func (wh *Handler) checkSequenceCursor(ctx context.Context, tokenUser record.Use
 	}
 
 	// Find the end of the backup: it precedes the first message that was stored in the new stream.
-	firstSinceRestore, err := wh.recorder.Messages(ctx, room, 0 /* any sequence */, streamCreated, 1 /* limit */)
+	firstSinceRestore, err := handler.recorder.Messages(ctx, room, 0 /* any sequence */, streamCreated, 1 /* limit */)
 	if err != nil {
 		return 0, err
 	}

@@ -84,8 +84,8 @@ type idleNode struct {
 
 type idleNodes []idleNode
 
-func (all idleNodes) names() (names []string) {
-	for _, n := range all {
+func (nodes idleNodes) names() (names []string) {
+	for _, n := range nodes {
 		names = append(names, n.name)
 	}
 	return names
