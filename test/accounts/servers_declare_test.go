@@ -172,7 +172,7 @@ func TestRolloutChecksBeforeItReloads(t *testing.T) {
 	}
 
 	wantRejected("with a critical finding", "max_connections: 20", 1, "would not work")
-	w.Kill(3, cluster.Membership)
+	w.Kill(3, cluster.Authcallout)
 	wantRejected("while n3 was not ready", "max_connections: 9000", 3, "n3 is not ready")
 }
 
