@@ -177,6 +177,9 @@ func (c localCluster) cause(fault Fault) (repair func()) {
 		}
 	case NodeDown:
 		c.must("local node kill n3")
+		c.retry("the other nodes to elect their leaders", func(context.Context) error {
+			return c.CLICommand(c.Home, "--direct", "user", "list").Run()
+		})
 	}
 
 	original := map[string]string{}
