@@ -19,7 +19,6 @@ import (
 	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/cmd/keycmd"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/longwork"
@@ -362,7 +361,7 @@ func runBackupKey(a *cmdutil.App, path string) error {
 
 	// A new key in the cluster's secrets directory is missing from existing recovery files.
 	if isInSecretsDir := localfile.Exists(filepath.Join(filepath.Dir(path), "ops.nk")); isInSecretsDir {
-		defer keycmd.WarnRecoveryOutdated(a)
+		defer cmdutil.WarnRecoveryOutdated(a)
 	}
 
 	return a.Print(map[string]string{"file": path, "recipients_file": publicPath}, func(t table.Writer) {

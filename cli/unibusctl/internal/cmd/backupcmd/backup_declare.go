@@ -18,7 +18,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/clustercmd"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/cmd/keycmd"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
@@ -307,7 +306,7 @@ func runBackupDeclare(ctx context.Context, a *cmdutil.App, files *cmdutil.Cluste
 	}
 
 	if isRecoveryOutdated {
-		keycmd.WarnRecoveryOutdated(a)
+		cmdutil.WarnRecoveryOutdated(a)
 	}
 	if setup.Command != "" {
 		a.Infof(unverifiedUploadNote)
@@ -337,7 +336,7 @@ func (b *BackupSetup) testDestinationAndSaveSecrets(ctx context.Context, a *cmdu
 
 	secrets := recovery.Keys{}
 	secrets.SetOffsite(destination.Secrets)
-	_, err = keycmd.PreserveKeys(a, files.Secrets, func() error { return secrets.Install(files.Secrets) })
+	_, err = cmdutil.PreserveKeys(a, files.Secrets, func() error { return secrets.Install(files.Secrets) })
 	return err
 }
 

@@ -62,7 +62,7 @@ func configInitCommand(a *cmdutil.App) *cli.Command {
 			var publicKeys map[string]string
 
 			// With --force, existing keys are replaced, and copies of them are kept.
-			err := changeKeysIf(a, force, dir, func() (err error) {
+			err := cmdutil.ChangeKeysIf(a, force, dir, func() (err error) {
 				publicKeys, err = nodeconf.Init(dir, a.Rand, force)
 				return err
 			})
@@ -144,7 +144,7 @@ func recoverSecrets(a *cmdutil.App, secrets, node string, files map[string][]byt
 	// Recover writes the missing keys into the secrets directory. PreserveKeys keeps a copy of any key that
 	// this overwrites. Its bool result, whether any key changed, isn't needed, because recovered has the
 	// details.
-	_, err := PreserveKeys(a, secrets, func() (err error) {
+	_, err := cmdutil.PreserveKeys(a, secrets, func() (err error) {
 		recovered, unfinishedRotations, err = nodeconf.ParseNodeSecrets(files).Recover(secrets, a.Rand, force)
 		return err
 	})
@@ -164,7 +164,7 @@ func recoverSecrets(a *cmdutil.App, secrets, node string, files map[string][]byt
 	// new key has yet to be deployed, and makes the operator's recovery file, a saved copy of all keys,
 	// outdated.
 	if slices.ContainsFunc(recovered, func(r nodeconf.Recovered) bool { return r.State == "new" }) {
-		WarnRecoveryOutdated(a)
+		cmdutil.WarnRecoveryOutdated(a)
 		a.Infof("The servers do not know the new keys yet. Install them with `unibusctl deploy stage ... --yes`. Then, one " +
 			"node at a time, run `systemctl restart unibus-nats unibus-authcallout` followed by " +
 			"`unibusctl cluster wait`.")

@@ -154,7 +154,7 @@ func rotateSecretsOneStage(ctx context.Context, a *cmdutil.App, o configRotateOp
 	a.PrintHeading()
 
 	if a.Yes {
-		if err := changeKeys(a, dir, func() error { return applySecretsStage(a, o) }); err != nil {
+		if err := cmdutil.ChangeKeys(a, dir, func() error { return applySecretsStage(a, o) }); err != nil {
 			return err
 		}
 	}
@@ -273,7 +273,7 @@ func rotateSecrets(ctx context.Context, a *cmdutil.App, o configRotateOptions) e
 		stageOptions := o
 		stageOptions.stage = stage
 		stageOptions.secrets = slices.DeleteFunc(slices.Clone(o.secrets), func(s nodeconf.Secret) bool { return !needsStage(s, stage) })
-		if _, err := PreserveKeys(a, dir, func() error { return applySecretsStage(a, stageOptions) }); err != nil {
+		if _, err := cmdutil.PreserveKeys(a, dir, func() error { return applySecretsStage(a, stageOptions) }); err != nil {
 			return err
 		}
 		return clustercmd.ApplyCluster(ctx, a, apply)

@@ -70,8 +70,6 @@ func findPKIFiles(a *cmdutil.App, dir *pki.Dir, inventoryPath *string) error {
 	return err
 }
 
-func NewIssuer(a *cmdutil.App) pki.Issuer { return pki.Issuer{Now: a.Now(), Rand: a.Rand} }
-
 type pkiInitOptions struct {
 	dir       pki.Dir
 	inventory string
@@ -140,7 +138,7 @@ func runPKIInit(a *cmdutil.App, o pkiInitOptions) error {
 		if importedCA == nil {
 			break
 		}
-		if err := NewIssuer(a).CheckCanIssue(importedCA, n, pki.ServerLeaf); err != nil {
+		if err := cmdutil.NewIssuer(a).CheckCanIssue(importedCA, n, pki.ServerLeaf); err != nil {
 			return err
 		}
 	}
@@ -148,7 +146,7 @@ func runPKIInit(a *cmdutil.App, o pkiInitOptions) error {
 	hadCAs := localfile.Exists(o.dir.CAKey(pki.ClientCA))
 
 	// With --force, existing CAs are replaced, and copies of their keys are kept.
-	err = changeKeysIf(a, o.force, string(o.dir), func() error { return o.dir.Init(NewIssuer(a), importedCA, o.force) })
+	err = cmdutil.ChangeKeysIf(a, o.force, string(o.dir), func() error { return o.dir.Init(cmdutil.NewIssuer(a), importedCA, o.force) })
 	if err != nil {
 		return err
 	}
@@ -243,7 +241,7 @@ func runPKIIssue(a *cmdutil.App, dir pki.Dir, inventoryPath, onlyNode string, fo
 		chosen = []inventory.Node{n}
 	}
 
-	issued, warnings, err := dir.Issue(NewIssuer(a), inv.Path, chosen, force)
+	issued, warnings, err := dir.Issue(cmdutil.NewIssuer(a), inv.Path, chosen, force)
 	for _, f := range warnings {
 		a.Infof("%s", formatPKIFinding(f))
 	}

@@ -77,7 +77,7 @@ func rotateCAOneStage(ctx context.Context, a *cmdutil.App, o rollout.Certificate
 		a.Infof("%s", replacesOwnCAWarning)
 	}
 
-	err = changeKeysIf(a, a.Yes, string(o.Dir), func() error { return rollout.RotateCA(ctx, &a.Console, o, role, stage) })
+	err = cmdutil.ChangeKeysIf(a, a.Yes, string(o.Dir), func() error { return rollout.RotateCA(ctx, &a.Console, o, role, stage) })
 	if err != nil || !a.Yes {
 		return err
 	}
@@ -154,7 +154,7 @@ func rotateCA(ctx context.Context, a *cmdutil.App, o certificateOptions, role pk
 			a.Heading = ""
 
 			// PreserveKeys keeps copies of the keys that the stage replaces.
-			_, err := PreserveKeys(a, string(dir), func() error { return rollout.RotateCA(ctx, &a.Console, resolved, role, stage) })
+			_, err := cmdutil.PreserveKeys(a, string(dir), func() error { return rollout.RotateCA(ctx, &a.Console, resolved, role, stage) })
 			return err
 		})
 	}

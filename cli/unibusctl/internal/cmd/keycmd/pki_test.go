@@ -26,7 +26,7 @@ func TestInviteNamesTheCAInUse(t *testing.T) {
 	var pairs []*pki.KeyPair
 	var both []byte
 	for range 2 {
-		ca, err := NewIssuer(a).NewCA(pki.ClientCA)
+		ca, err := cmdutil.NewIssuer(a).NewCA(pki.ClientCA)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -38,7 +38,7 @@ func TestInviteNamesTheCAInUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i, ca := range pairs {
-		leaf, err := NewIssuer(a).NewLeaf(ca, pki.APILeaf, "n1", []string{"127.0.0.1"})
+		leaf, err := cmdutil.NewIssuer(a).NewLeaf(ca, pki.APILeaf, "n1", []string{"127.0.0.1"})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -13,7 +13,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/backupcmd"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/cmd/keycmd"
 	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/gitguard"
 	"unibus.internal/cli/unibusctl/internal/localfile"
@@ -90,10 +89,10 @@ func (o *newOperator) writeKeys() error {
 		return err
 	}
 
-	if _, err := keycmd.PreserveKeys(o.app, o.files.Secrets, func() error { return o.file.Secrets.Install(o.files.Secrets) }); err != nil {
+	if _, err := cmdutil.PreserveKeys(o.app, o.files.Secrets, func() error { return o.file.Secrets.Install(o.files.Secrets) }); err != nil {
 		return err
 	}
-	_, err := keycmd.PreserveKeys(o.app, o.files.PKI, func() error { return o.file.CAs.Install(o.files.PKI) })
+	_, err := cmdutil.PreserveKeys(o.app, o.files.PKI, func() error { return o.file.CAs.Install(o.files.PKI) })
 	return err
 }
 
@@ -117,7 +116,7 @@ func (o *newOperator) writeInventory(inventory, settings []byte) error {
 // ensureCertificates issues any node certificates that the PKI directory lacks.
 func (o *newOperator) ensureCertificates(inv *inventory.Inventory) error {
 	for _, n := range inv.Nodes {
-		if _, err := pki.Dir(o.files.PKI).Ensure(keycmd.NewIssuer(o.app), inv, n); err != nil {
+		if _, err := pki.Dir(o.files.PKI).Ensure(cmdutil.NewIssuer(o.app), inv, n); err != nil {
 			return err
 		}
 	}

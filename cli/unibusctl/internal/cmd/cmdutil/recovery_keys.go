@@ -1,15 +1,15 @@
-package keycmd
+package cmdutil
 
 import (
-	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
 	"unibus.internal/internal/wording"
 )
 
-// changeKeys calls change, which may add, overwrite or delete keys in dir. It keeps copies of the replaced keys, and
+// ChangeKeys calls change, which may add, overwrite or delete keys in dir. It keeps copies of the replaced keys, and
 // warns that the recovery file is outdated. Commands change keys through it, or through PreserveKeys, so that no key is
 // lost.
-func changeKeys(a *cmdutil.App, dir string, change func() error) error {
+func ChangeKeys(a *App, dir string, change func() error) error {
 	isChanged, err := PreserveKeys(a, dir, change)
 	if isChanged {
 		WarnRecoveryOutdated(a)
@@ -17,18 +17,18 @@ func changeKeys(a *cmdutil.App, dir string, change func() error) error {
 	return err
 }
 
-// changeKeysIf calls change through changeKeys if mayReplace is set, and directly otherwise. It is for commands that
+// ChangeKeysIf calls change through ChangeKeys if mayReplace is set, and directly otherwise. It is for commands that
 // replace keys only with --force or --yes.
-func changeKeysIf(a *cmdutil.App, mayReplace bool, dir string, change func() error) error {
+func ChangeKeysIf(a *App, mayReplace bool, dir string, change func() error) error {
 	if !mayReplace {
 		return change()
 	}
-	return changeKeys(a, dir, change)
+	return ChangeKeys(a, dir, change)
 }
 
 // PreserveKeys calls change, keeps a copy of each key in dir that it overwrites or deletes, and tells the operator
 // where the copies are. isChanged reports whether any key has changed.
-func PreserveKeys(a *cmdutil.App, dir string, change func() error) (isChanged bool, err error) {
+func PreserveKeys(a *App, dir string, change func() error) (isChanged bool, err error) {
 	result, err := recovery.Preserve(dir, a.Now(), change)
 	if len(result.Kept) > 0 {
 		a.Infof("Directory %s contains the previous versions of %s. Delete that directory once you are sure that you no longer need them.",
@@ -37,7 +37,11 @@ func PreserveKeys(a *cmdutil.App, dir string, change func() error) (isChanged bo
 	return result.IsChanged, err
 }
 
-func WarnRecoveryOutdated(a *cmdutil.App) {
+// WarnRecoveryOutdated asks the operator to create a new recovery file.
+func WarnRecoveryOutdated(a *App) {
 	a.Infof("WARNING: your recovery file is outdated now. Create a new one and share it with the other operators: " +
 		"unibusctl recovery create --out FILE")
 }
+
+// NewIssuer returns an issuer of certificates that uses a's clock and randomness.
+func NewIssuer(a *App) pki.Issuer { return pki.Issuer{Now: a.Now(), Rand: a.Rand} }
