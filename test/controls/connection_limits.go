@@ -49,7 +49,7 @@ var connectionLimitControls = []Control{
 	},
 	{
 		"limit-delegation", "an admin with an expiry lifts the limit of a permanent grant",
-		[]Edit{{"internal/control/transition/grant_widening.go", "!allowsAllOf(before, after)", "!natsperm.Includes(before.AccountRights, after.AccountRights)"}},
+		[]Edit{{"internal/control/transition/grant_widening.go", "!allowsAllOf(before, after)", "!allowsAllOf(before, record.AccountGrant{AccountAccess: after.AccountAccess, MaxConnections: before.MaxConnections})"}},
 		[]Test{{Dir: "internal/control/change", Name: "TestHigherConnectionLimitIsWider"}},
 	},
 }
