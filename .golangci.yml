@@ -247,6 +247,18 @@ linters:
       - path: (^|test/)cmd/.*\.go$
         text: fmt\.Print
         linters: [forbidigo]
+      # These groups run the steps of cluster commands (apply, fetch, open a cluster) as part of their own.
+      - path: internal/cmd/(backupcmd|keycmd|setupcmd)/
+        text: cmd/clustercmd' is not allowed from list 'command-groups'
+        linters: [depguard]
+      # Setting up or recovering a cluster runs the backup and restore commands, with their flags.
+      - path: internal/cmd/setupcmd/
+        text: cmd/backupcmd' is not allowed from list 'command-groups'
+        linters: [depguard]
+      # Copying a B-tree also writes to the original, in a field that no reader uses, so Table.Clone takes a lock.
+      - path: internal/control/access/(fork|table)\.go$
+        text: import 'sync' is not allowed from list 'rules'
+        linters: [depguard]
       # Released backups have blocks in S2, and their operators may have X25519 keys of age.
       - path: (backup\.go|backup/.*\.go|bench/growth_test\.go)$
         text: SA1019.*(s2\.Encode|age\.ParseRecipients|age\.GenerateX25519Identity)

@@ -277,7 +277,7 @@ func (r *grantingRun) observeAccount(p *team.Person) outlook {
 		for _, a := range accountAbilities {
 			direction, subject, _ := strings.Cut(a, " ")
 			use := bus.SubjectUse{Publish: direction == "publish", Subject: subject}
-			if hasGrant && (a == "connect" || natsperm.Decide(natsperm.ForCredential(grant.AccountAccess.AccountRights), use).Allowed) {
+			if hasGrant && (a == "connect" || natsperm.Decide(natsperm.ForCredential(grant.AccountRights), use).Allowed) {
 				result[s] = append(result[s], a)
 			}
 		}

@@ -73,7 +73,7 @@ func checkLookups(t *testing.T, members []storedMember, sessions []mintedSession
 		if !limits.LimitsGroup || !limits.IsValidAt(m.At) || !slices.Contains(is.Minted.Publish.Allow, bus.StreamLookupSubject) {
 			continue
 		}
-		want := allowsLookup(natsperm.ForCredential(limits.AccountAccess.AccountRights)) && allowsLookup(natsperm.ForCredential(is.Chosen[0].AccountRights))
+		want := allowsLookup(natsperm.ForCredential(limits.AccountRights)) && allowsLookup(natsperm.ForCredential(is.Chosen[0].AccountRights))
 		switch {
 		case hasLookup != want:
 			t.Fatalf("%s\nthe lookup is allowed: %t", stored, hasLookup)

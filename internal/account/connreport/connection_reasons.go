@@ -22,7 +22,7 @@ func Explain(e bus.ConnectionEvent) bus.Explanation {
 		explanation, isKnown = disconnectExplanations()[e.Reason]
 	case e.Reason == "token" && e.Token != "":
 		// The token's ID is known, so it is the secret that is wrong.
-		explanation, isKnown = bus.Explanation{"the login token has a wrong secret", adviceCopyToken, nextCreateToken}, true
+		explanation, isKnown = explanationRow{"the login token has a wrong secret", adviceCopyToken, nextCreateToken}, true
 	default:
 		explanation, isKnown = refusalExplanations()[e.Reason]
 	}
@@ -38,8 +38,11 @@ func Explain(e bus.ConnectionEvent) bus.Explanation {
 		"{user}", bus.Command("%s", cmp.Or(string(e.Handle), e.NKey, "USER")),
 		"{account}", bus.Command("%s", cmp.Or(string(e.Account), "ACCOUNT")),
 	).Replace(explanation.Next)
-	return explanation
+	return bus.Explanation(explanation)
 }
+
+// explanationRow is a bus.Explanation that the tables of this package can write without field names.
+type explanationRow struct{ Summary, Advice, Next string }
 
 const (
 	adviceCopyToken = "Copy the whole token again, without quotes, or create a new one."
@@ -50,8 +53,8 @@ const (
 
 // accessExplanations maps the reason codes that can both reject a login and close a connection to their explanations.
 // Each has a summary, advice and usually a suggested command, in which {user} and {account} are placeholders.
-func accessExplanations() map[string]bus.Explanation {
-	return map[string]bus.Explanation{
+func accessExplanations() map[string]explanationRow {
+	return map[string]explanationRow{
 		"revoked":   {"the user was revoked, or their key was replaced", "Stop the client, or give it a valid key or token.", ""},
 		"suspended": {"the user is suspended", "Their clients receive no messages until you resume the user.", "unibusctl user resume {user}"},
 		"expired":   {"the user has expired", "Set a later expiry date, then create new tokens.", "unibusctl user set {user} --expires 90d"},
@@ -80,11 +83,11 @@ func accessExplanations() map[string]bus.Explanation {
 
 // refusalExplanations maps the reason codes of rejected logins to their explanations. Each has a summary, advice and
 // usually a suggested command, in which {user} and {account} are placeholders.
-func refusalExplanations() map[string]bus.Explanation {
-	unavailable := bus.Explanation{"the auth service could not decide at that moment", adviceRetries, nextStatus}
-	restoring := bus.Explanation{"the cluster had no users yet, or was being restored", adviceRetries, nextStatus}
-	badRecord := bus.Explanation{"the auth service cannot use the user's record", "Check the cluster.", "unibusctl doctor"}
-	return map[string]bus.Explanation{
+func refusalExplanations() map[string]explanationRow {
+	unavailable := explanationRow{"the auth service could not decide at that moment", adviceRetries, nextStatus}
+	restoring := explanationRow{"the cluster had no users yet, or was being restored", adviceRetries, nextStatus}
+	badRecord := explanationRow{"the auth service cannot use the user's record", "Check the cluster.", "unibusctl doctor"}
+	return map[string]explanationRow{
 		"anonymous": {
 			"the client sent neither a key nor a login token",
 			"If it did send a token, check that it's a unibus login token, which starts with ubt_. NATS passwords don't work here.",
@@ -136,8 +139,8 @@ func refusalExplanations() map[string]bus.Explanation {
 
 // disconnectExplanations maps the reason codes of closed connections to their explanations. Each has a summary and,
 // where the operator can help, advice and often a suggested command, in which {user} is a placeholder.
-func disconnectExplanations() map[string]bus.Explanation {
-	return map[string]bus.Explanation{
+func disconnectExplanations() map[string]explanationRow {
+	return map[string]explanationRow{
 		"client_closed":   {Summary: "the client closed the connection, or its process ended"},
 		"session":         {Summary: "the session was renewed, which makes the client reconnect"},
 		"widened":         {Summary: "the user got more rights, which makes the client reconnect"},

@@ -42,7 +42,7 @@ func TestExplanationsFitTheEvent(t *testing.T) {
 }
 
 func TestEveryRefusalSaysWhatToDo(t *testing.T) {
-	for _, reasons := range []map[string]bus.Explanation{accessExplanations(), refusalExplanations()} {
+	for _, reasons := range []map[string]explanationRow{accessExplanations(), refusalExplanations()} {
 		for reason := range reasons {
 			if x := Explain((bus.ConnectionEvent{Kind: bus.Refusal, Reason: reason})); x.Advice == "" || strings.Contains(x.Next, "{") {
 				t.Errorf("%s: %+v", reason, x)

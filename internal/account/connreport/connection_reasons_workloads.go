@@ -1,14 +1,12 @@
 package connreport
 
-import "unibus.internal/bus"
-
 // workloadExplanations maps the reason codes for rejected workload logins and their closed connections to their
 // explanations. Such a login uses a token from a platform such as Kubernetes. Each explanation has a summary, advice
 // and usually a suggested command.
-func workloadExplanations() map[string]bus.Explanation {
+func workloadExplanations() map[string]explanationRow {
 	const testCommand = "unibusctl workload test FILE"
 	const listCommand = "unibusctl workload list --user {user} --verbose"
-	return map[string]bus.Explanation{
+	return map[string]explanationRow{
 		"workload_malformed": {"the platform's token is cut off, too large or not signed", "Test the token.", testCommand},
 		"workload_audience": {
 			"no workload login has the token's audience", "Ask the platform for a token with only the login's audience.", "unibusctl workload list --verbose",

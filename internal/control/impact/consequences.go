@@ -320,7 +320,7 @@ func (c accessChange) accountsLosingAccess() (accounts []bus.AppAccount) {
 
 	for _, grant := range validGrants(c.before, c.now) {
 		keepsPermissions := slices.ContainsFunc(remaining, func(k bus.GrantInfo) bool {
-			return k.Account == grant.Account && natsperm.Includes(k.AccountAccess.AccountRights, grant.AccountRights)
+			return k.Account == grant.Account && natsperm.Includes(k.AccountRights, grant.AccountRights)
 		})
 		losesPermissions := isRevoked || isDeactivated || c.bringsUserExpiryForward() || !keepsPermissions
 		if losesPermissions && !grant.IsSubscribeOnly() {
@@ -404,8 +404,8 @@ func diffGrants(before, after bus.UserAccess, now time.Time) (diffs []bus.GrantD
 		if diff.Before != nil && diff.After != nil {
 			// A switch to presets, responses or a private inbox can restrict access without any phrase (term) appearing
 			// or disappearing. Describe that as a removal, and the reverse as an addition.
-			diff.Removed = append(diff.Removed, implicitLossTerms(diff.Before.AccountAccess.AccountRights, diff.After.AccountRights)...)
-			diff.Added = append(diff.Added, implicitLossTerms(diff.After.AccountAccess.AccountRights, diff.Before.AccountRights)...)
+			diff.Removed = append(diff.Removed, implicitLossTerms(diff.Before.AccountRights, diff.After.AccountRights)...)
+			diff.Added = append(diff.Added, implicitLossTerms(diff.After.AccountRights, diff.Before.AccountRights)...)
 		}
 
 		diff.Widens = grantExceeds(diff.After, diff.Before)
@@ -429,7 +429,7 @@ func grantExceeds(g, other *bus.GrantInfo) bool {
 	// An individual grant exceeds a group grant, because it remains when the user leaves the group.
 	escapesGroup := isGroupGrant(other) && !isGroupGrant(g)
 	switch {
-	case !natsperm.Includes(other.AccountAccess.AccountRights, g.AccountRights) || !other.MaxConnections.Includes(g.MaxConnections) || escapesGroup:
+	case !natsperm.Includes(other.AccountRights, g.AccountRights) || !other.MaxConnections.Includes(g.MaxConnections) || escapesGroup:
 		return true
 	// For now, other includes g. Continue with the successor of whichever expires first, or of both if they expire
 	// together.

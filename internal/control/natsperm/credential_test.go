@@ -80,7 +80,7 @@ func TestCredentialStaysSmall(t *testing.T) {
 			t.Fatalf("the permissions of %d patterns take %d bytes", count, len(encoded))
 		}
 	}
-	if bus.ValidateAccountAccess([]bus.AccountAccess{{"shop", rights}}) == nil {
+	if bus.ValidateAccountAccess([]bus.AccountAccess{{Account: "shop", AccountRights: rights}}) == nil {
 		t.Error("a grant may be larger than this one")
 	}
 	if d := Decide(p, bus.SubjectUse{Subject: "p999.>"}); !slices.Equal(d.Unnamed, []string{"p999.*.>"}) {

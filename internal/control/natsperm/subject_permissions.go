@@ -139,7 +139,7 @@ func patternLeaks(p bus.SubjectPatterns) (leaks []bus.PatternLeak) {
 			continue // the server rejects the wider subscription
 		}
 		if subjects := unlistedLongerSubjects(p, pattern); len(subjects) > 0 {
-			leaks = append(leaks, bus.PatternLeak{pattern, subscription, subjects})
+			leaks = append(leaks, bus.PatternLeak{Pattern: pattern, Subscription: subscription, Subjects: subjects})
 		}
 	}
 	return leaks

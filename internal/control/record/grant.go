@@ -162,7 +162,7 @@ func (u User) GrantFor(account bus.AppAccount, now time.Time) (grant AccountGran
 	// The individual grant is a limit, so apply it. FollowsGroups identifies a limit that restricts nothing, which can
 	// be skipped.
 	case isIndividualValid && !individual.FollowsGroups():
-		grant.AccountRights = natsperm.Intersect(grant.AccountAccess.AccountRights, individual.AccountRights)
+		grant.AccountRights = natsperm.Intersect(grant.AccountRights, individual.AccountRights)
 		grant.MaxConnections = individual.MaxConnections
 		grant.ExpiresAt = individual.ExpiresAt
 		grant.LimitsGroup = true // tells the caller that the result has been narrowed

@@ -53,7 +53,10 @@ func (u User) GroupLimits(now time.Time) (limits []bus.GroupLimit) {
 				// List the grant if it is a limit (LimitsGroup), unless it is one that restricts nothing
 				// (FollowsGroups).
 				if grant.LimitsGroup && !grant.FollowsGroups() {
-					limits = append(limits, bus.GroupLimit{grant.Account, new(grant.AccountRights), grant.MaxConnections, startsAt /* From */, grant.ExpiresAt})
+					limits = append(limits, bus.GroupLimit{
+						Account: grant.Account, Rights: new(grant.AccountRights), MaxConnections: grant.MaxConnections,
+						From: startsAt, ExpiresAt: grant.ExpiresAt,
+					})
 				}
 				startsAt = grant.ExpiresAt // the next grant starts when this one expires
 			}

@@ -197,7 +197,7 @@ func reportWiderLogins(saved, live record.User, now time.Time, report reportFunc
 		switch savedGrant, wasGranted := saved.GrantFor(liveGrant.Account, now); {
 		case !wasGranted:
 			report(revoke, "%s has account %s here, and not in the backup", name, liveGrant.Account)
-		case !natsperm.Includes(savedGrant.AccountAccess.AccountRights, liveGrant.AccountRights):
+		case !natsperm.Includes(savedGrant.AccountRights, liveGrant.AccountRights):
 			report(revoke, "%s may do more in account %s here than in the backup (%s)", name, liveGrant.Account, savedGrant.AccountRights)
 		case expiresEarlier(savedGrant.ExpiresAt, liveGrant.ExpiresAt):
 			report(revoke, "%s has account %s until %s in the backup, and longer here", name, liveGrant.Account, formatTime(savedGrant.ExpiresAt))

@@ -23,7 +23,7 @@ func LossesOf(s bus.SSOSettings, groups []string) (losses []bus.GroupLoss) {
 		for _, g := range memberGroups {
 			for _, granted := range g.Accounts {
 				if granted.Account == chosen.Account && !isChosen(granted) && !natsperm.Includes(chosen.AccountRights, granted.AccountRights) {
-					losses = append(losses, bus.GroupLoss{granted, g.Group, memberGroups[winnerIndex].Group})
+					losses = append(losses, bus.GroupLoss{Lost: granted, Group: g.Group, OverruledBy: memberGroups[winnerIndex].Group})
 				}
 			}
 		}

@@ -84,7 +84,7 @@ func (c Change) inheritGrant(grant record.AccountGrant, offered bus.AccountRight
 	switch {
 	// Keep the grant as it is if it has ended, only caps what the user's groups give, or is no wider than the offer.
 	case !grant.IsValidAt(c.At) || grant.LimitsGroup || natsperm.Includes(offered, grant.AccountRights):
-	case natsperm.Includes(grant.AccountAccess.AccountRights, offered): // the offer is narrower
+	case natsperm.Includes(grant.AccountRights, offered): // the offer is narrower
 		grant.AccountRights = offered
 		grant.GrantedAt = c.At
 		grant.GrantedBy = c.By

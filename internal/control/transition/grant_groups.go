@@ -49,7 +49,7 @@ func addOverlapsToLimits(grants []record.AccountGrant, fromGroups bus.AccountAcc
 		// For the groups' account, visit the grant and the chain of grants that take over when it expires (Afterwards).
 		for grant := &expanded[i]; grant != nil && grant.Account == fromGroups.Account; grant = grant.Afterwards {
 			if grant.LimitsGroup {
-				grant.AccountRights = natsperm.WithOverlaps(grant.AccountAccess.AccountRights, fromGroups.AccountRights)
+				grant.AccountRights = natsperm.WithOverlaps(grant.AccountRights, fromGroups.AccountRights)
 			}
 
 			// slices.Clone didn't copy the chain, which the cached user record shares. Copy the next link before the
@@ -121,7 +121,7 @@ func (c Change) detachFromGroups(direct *record.AccountGrant, group record.Accou
 
 	// A limit on the groups' grant becomes an ordinary grant for what both allow.
 	if g.LimitsGroup {
-		g.AccountRights = natsperm.Intersect(group.AccountAccess.AccountRights, g.AccountRights)
+		g.AccountRights = natsperm.Intersect(group.AccountRights, g.AccountRights)
 		g.LimitsGroup = false
 	}
 

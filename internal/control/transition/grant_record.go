@@ -122,7 +122,7 @@ func fullGrant(account bus.AppAccount) record.AccountGrant {
 
 // allowsAllOf reports whether g allows every subject that other allows, and as many connections.
 func allowsAllOf(g, other record.AccountGrant) bool {
-	return natsperm.Includes(g.AccountAccess.AccountRights, other.AccountRights) && g.MaxConnections.Includes(other.MaxConnections)
+	return natsperm.Includes(g.AccountRights, other.AccountRights) && g.MaxConnections.Includes(other.MaxConnections)
 }
 
 // isLater reports whether the expiry a is later than b. nil means never.

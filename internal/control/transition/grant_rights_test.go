@@ -109,7 +109,7 @@ func TestExtendedRightsKeepTheRules(t *testing.T) {
 				t.Fatalf("group %s: %s with %s gives %s, want %s", group, before.AccountRights, named, after.AccountRights, wanted)
 			case staysInGroup != after.IsByGroup():
 				t.Fatalf("group %s: %s with %s ends with the group: %t", group, before.AccountRights, named, after.IsByGroup())
-			case after.ExpiresAt != nil && hasAccessLater && !natsperm.Includes(hadLater.AccountAccess.AccountRights, hasLater.AccountRights):
+			case after.ExpiresAt != nil && hasAccessLater && !natsperm.Includes(hadLater.AccountRights, hasLater.AccountRights):
 				t.Fatalf("group %s: %s widens %s to %s at the expiry", group, named, hadLater.AccountRights, hasLater.AccountRights)
 			}
 		}

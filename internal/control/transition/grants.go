@@ -241,7 +241,7 @@ func (c Change) limitLaterGrants(s grantState, successor *record.AccountGrant, r
 	// Otherwise narrow the successor's permissions and connection limit. If it expires too, do the same for what
 	// follows it.
 	narrowed := *successor
-	narrowed.AccountRights = natsperm.Intersect(successor.AccountAccess.AccountRights, restrictions.AccountRights)
+	narrowed.AccountRights = natsperm.Intersect(successor.AccountRights, restrictions.AccountRights)
 	if !restrictions.MaxConnections.Includes(successor.MaxConnections) {
 		narrowed.MaxConnections = restrictions.MaxConnections
 	}

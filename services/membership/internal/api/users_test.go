@@ -38,15 +38,15 @@ func TestRotationValidatesAdmissions(t *testing.T) {
 		}
 		return raw
 	}
-	good := apibody.RoomAdmission{"vault", word(old, next.Key(), "vault")}
+	good := apibody.RoomAdmission{Room: "vault", Admission: word(old, next.Key(), "vault")}
 	if got, err := parseAdmissions([]apibody.RoomAdmission{good}, old.Key(), next.Key()); err != nil || len(got["vault"]) == 0 {
 		t.Errorf("a good one: %v, %v", got, err)
 	}
 	for name, bad := range map[string]apibody.RoomAdmission{
-		"by somebody else":  {"vault", word(other, next.Key(), "vault")},
-		"for somebody else": {"vault", word(old, other.Key(), "vault")},
-		"for another room":  {"vault", word(old, next.Key(), "ops")},
-		"no admission":      {"vault", []byte("x")},
+		"by somebody else":  {Room: "vault", Admission: word(other, next.Key(), "vault")},
+		"for somebody else": {Room: "vault", Admission: word(old, other.Key(), "vault")},
+		"for another room":  {Room: "vault", Admission: word(old, next.Key(), "ops")},
+		"no admission":      {Room: "vault", Admission: []byte("x")},
 	} {
 		if _, err := parseAdmissions([]apibody.RoomAdmission{good, bad}, old.Key(), next.Key()); bus.CodeOf(err) != bus.Invalid {
 			t.Errorf("%s: %v", name, err)

@@ -24,7 +24,8 @@ func exportUserGrant(g bus.GrantInfo) accessfile.Grant {
 	if next := ownNextGrant(g); next != nil {
 		then := accessfile.GrantOf(next.AccountRights, accessfile.FormatOptionalTime(next.ExpiresAt))
 		entry.Then = &accessfile.LaterGrant{
-			then.Access, then.Publish, then.Subscribe, then.Presets, then.Responses, then.PrivateInbox, then.Expires, optionalLimit(next.MaxConnections),
+			Access: then.Access, Publish: then.Publish, Subscribe: then.Subscribe, Presets: then.Presets, Responses: then.Responses,
+			PrivateInbox: then.PrivateInbox, Expires: then.Expires, MaxConnections: optionalLimit(next.MaxConnections),
 		}
 	}
 	return entry

@@ -60,7 +60,7 @@ func isSameGrant(current, want bus.GrantInfo) bool {
 	// Limited marks a grant from a single sign-on group that an admin has narrowed for this user. The cluster may
 	// express its permissions with other patterns than the file does, so compare what they allow.
 	if current.Limited {
-		hasSamePermissions = natsperm.Includes(current.AccountAccess.AccountRights, want.AccountRights) && natsperm.Includes(want.AccountAccess.AccountRights, current.AccountRights)
+		hasSamePermissions = natsperm.Includes(current.AccountRights, want.AccountRights) && natsperm.Includes(want.AccountRights, current.AccountRights)
 	}
 
 	// A grant that comes purely from a group doesn't match an entry for the user. The grants that take over at expiry
@@ -221,7 +221,7 @@ func (p *planner) onlyLimitsGroupGrant(username bus.Handle, current, want bus.Gr
 	isWithinGroupGrant := willBeGiven && natsperm.Includes(groupsGiveNow, want.AccountRights) && natsperm.Includes(groupsWillGive, want.AccountRights)
 
 	// It must also take something away: some permissions, or else connections, which groups never limit.
-	isNarrower := !natsperm.Includes(want.AccountAccess.AccountRights, groupsWillGive) || want.MaxConnections != 0
+	isNarrower := !natsperm.Includes(want.AccountRights, groupsWillGive) || want.MaxConnections != 0
 
 	// An expiry asks for an independent grant.
 	hasNoExpiry := want.ExpiresAt == nil && current.ExpiresAt == nil

@@ -41,7 +41,7 @@ func exportSSO(s State) *accessfile.SSO {
 
 	var previous []accessfile.PreviousProvider
 	for _, p := range settings.Previous {
-		previous = append(previous, accessfile.PreviousProvider{p.Issuer, p.Client, &p.Same})
+		previous = append(previous, accessfile.PreviousProvider{Issuer: p.Issuer, Client: p.Client, Same: &p.Same})
 	}
 	if previous != nil {
 		section.Previous = &previous

@@ -93,7 +93,7 @@ func printAccess(a *cmdutil.App, info bus.AccessInfo, shares []bus.AppShareInfo)
 
 	permissions := map[bus.AppAccount]bus.SubjectPermissions{}
 	for _, g := range info.Grants {
-		permissions[g.Account] = natsperm.ForCredential(g.AccountAccess.AccountRights)
+		permissions[g.Account] = natsperm.ForCredential(g.AccountRights)
 	}
 	result := map[string]any{"access": info, "account_permissions": permissions}
 	if len(shares) > 0 {
@@ -130,7 +130,7 @@ func grantRules(grants []bus.GrantInfo) (rows []table.Row) {
 			}
 		}
 
-		permissions := natsperm.ForCredential(g.AccountAccess.AccountRights)
+		permissions := natsperm.ForCredential(g.AccountRights)
 		addRuleRows("publish", permissions.Publish)
 
 		// With allow_responses, the user may reply to a request on any subject. The row's text points out that this
@@ -526,7 +526,7 @@ func decideInAccount(info bus.AccessInfo, o aclCanIOptions, accountInfo bus.AppA
 	if rejection != "" {
 		return canIAnswer{Reason: rejection}
 	}
-	decision := natsperm.DecideIn(natsperm.ForCredential(g.AccountAccess.AccountRights), accountInfo, o.subjectUse())
+	decision := natsperm.DecideIn(natsperm.ForCredential(g.AccountRights), accountInfo, o.subjectUse())
 	reason := append([]string{fmt.Sprintf("account %s: %s", g.Account, describeGrant(g))}, natsperm.Remarks(decision)...)
 	return canIAnswer{SubjectDecision: decision, Reason: strings.Join(reason, "; ")}
 }

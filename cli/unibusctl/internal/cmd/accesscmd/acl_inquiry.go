@@ -252,7 +252,7 @@ func noteAccessInAccounts(a *cmdutil.App, info bus.AccessInfo, o aclCanIOptions)
 	for _, g := range info.Grants {
 		checkCommand := bus.Command("unibusctl acl can-i %s %s %s --account %s", info.User.Handle, o.verb, o.subject, g.Account)
 		switch {
-		case natsperm.Decide(natsperm.ForCredential(g.AccountAccess.AccountRights), o.subjectUse()).Allowed:
+		case natsperm.Decide(natsperm.ForCredential(g.AccountRights), o.subjectUse()).Allowed:
 			a.Infof("Note: this answer is only about rooms. The user's permissions in account %s do allow this. To confirm: %s", g.Account, checkCommand)
 		case len(info.Rooms) == 0: // without rooms, the question was probably about an account
 			a.Infof("Note: this answer is only about rooms. Account %s doesn't allow this either. To see why: %s", g.Account, checkCommand)

@@ -13,7 +13,7 @@ const maxConcurrentRequests = 16
 // forEachConcurrently calls do for each item, at most limit at a time, and returns the first error. After an error, it
 // starts no more calls, but lets the running ones finish.
 func forEachConcurrently[T any](items []T, limit int, do func(int, T) error) error {
-	calls, failed := errgroup.WithContext(context.Background())
+	calls, failed := errgroup.WithContext(context.Background()) //nolint:forbidigo // it only signals the first error, and no call gets it
 	calls.SetLimit(limit)
 	for i, item := range items {
 		calls.Go(func() error {

@@ -131,7 +131,7 @@ func (a *ApplyRun) recordFailure(ctx context.Context, lock remote.Lock, failure 
 
 	// The server isn't restarted now, because the operator has agreed only to a reload. The plan couldn't foresee the
 	// rejection, because the offending setting was already on the node's disk.
-	if rejected, ok := errors.AsType[*rejectedReload](failure); ok {
+	if rejected, ok := errors.AsType[rejectedReload](failure); ok {
 		if _, err := lock.On(a.driver.host(rejected.node)).Change(ctx, "mark_due", deploy.ConfigMark); err != nil {
 			return a.stoppedAt(rejected.node, err)
 		}

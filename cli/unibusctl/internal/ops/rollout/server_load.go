@@ -234,7 +234,7 @@ func (l *serverLoad) failure(ctx context.Context, cause error) error {
 	node := l.host.Name
 	cause = l.explain(ctx, cause)
 	if l.wasRejected(cause) {
-		return bus.E(bus.Conflict, "the reload was rejected on node %s: %w", node, &rejectedReload{cause, node}).
+		return bus.E(bus.Conflict, "the reload was rejected on node %s: %w", node, rejectedReload{cause, node}).
 			WithHint("undo the edit, or if the setting requires a restart, use unibusctl cluster apply")
 	}
 	if l.hasUnseenFiles {

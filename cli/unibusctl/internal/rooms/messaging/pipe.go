@@ -260,14 +260,14 @@ func (pp *pipePublisher) publishLine(ctx context.Context, lineNumber int, line s
 	case err != nil:
 		pp.rejectInOrder(lineNumber, in.Room, err)
 	case in.ReplyTo != 0: // a response
-		roomID, err := pp.pipe.reply(ctx, in, out.Data)
-		pp.pipe.printResult(pipeResponse{Sent: lineNumber, Room: roomID}, err)
+		roomID, err := pp.reply(ctx, in, out.Data)
+		pp.printResult(pipeResponse{Sent: lineNumber, Room: roomID}, err)
 	case in.Room == "":
 		pp.rejectInOrder(lineNumber, "", bus.E(bus.Invalid, "the line names no room").WithHint(`{"room":"ops","text":"disk full"}`))
 	case in.Responses != nil: // a request
 		pp.startRequest(ctx, lineNumber, in, out)
 	default: // a message; if it asks for replies, print them when they come
-		pp.pipe.expectReplies(in.Room, out)
+		pp.expectReplies(in.Room, out)
 		pp.publishInOrder(ctx, lineNumber, in.Room, out)
 	}
 }
@@ -305,7 +305,7 @@ func (pp *pipePublisher) rejectInOrder(lineNumber int, roomID bus.RoomID, err er
 		defer pp.releaseSlot()
 		turn.wait()
 		turn.end()
-		pp.pipe.printResult(pipeResponse{Sent: lineNumber, Room: roomID}, err)
+		pp.printResult(pipeResponse{Sent: lineNumber, Room: roomID}, err)
 	})
 }
 

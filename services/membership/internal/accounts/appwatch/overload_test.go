@@ -31,16 +31,16 @@ func TestOverload(t *testing.T) {
 		losses string
 		want   string
 	}{
-		{ordersQueue, sys.Queue{9999, 9999}, 100, "", ""},
-		{ordersQueue, sys.Queue{10_000, 0}, 100, "", "up to 10000 messages"},
-		{ordersQueue, sys.Queue{60_000, 70_000}, 100, "", "up to 70000 messages"},
-		{ordersQueue, sys.Queue{100_000, 5}, 100, "", dropped},
-		{ordersQueue, sys.Queue{0, 100_000}, 100, "", dropped},
-		{ordersQueue, sys.Queue{63, 0}, 1 << 20, "", ""},
-		{ordersQueue, sys.Queue{64, 0}, 1 << 20, "", "up to 64 messages"},
-		{ordersQueue, sys.Queue{100_000, 0}, 100, "intended", ""},
-		{"[ACC:APP_stats] stream 'ORDERS' messages", sys.Queue{100_000, 0}, 100, "", ""},
-		{"[ACC:APP_shop] stream 'ORDERS' acks", sys.Queue{100_000, 0}, 100, "", ""},
+		{ordersQueue, sys.Queue{Pending: 9999, InProgress: 9999}, 100, "", ""},
+		{ordersQueue, sys.Queue{Pending: 10_000, InProgress: 0}, 100, "", "up to 10000 messages"},
+		{ordersQueue, sys.Queue{Pending: 60_000, InProgress: 70_000}, 100, "", "up to 70000 messages"},
+		{ordersQueue, sys.Queue{Pending: 100_000, InProgress: 5}, 100, "", dropped},
+		{ordersQueue, sys.Queue{Pending: 0, InProgress: 100_000}, 100, "", dropped},
+		{ordersQueue, sys.Queue{Pending: 63, InProgress: 0}, 1 << 20, "", ""},
+		{ordersQueue, sys.Queue{Pending: 64, InProgress: 0}, 1 << 20, "", "up to 64 messages"},
+		{ordersQueue, sys.Queue{Pending: 100_000, InProgress: 0}, 100, "intended", ""},
+		{"[ACC:APP_stats] stream 'ORDERS' messages", sys.Queue{Pending: 100_000, InProgress: 0}, 100, "", ""},
+		{"[ACC:APP_shop] stream 'ORDERS' acks", sys.Queue{Pending: 100_000, InProgress: 0}, 100, "", ""},
 	} {
 		tr := newTrio(t)
 		tr.replicate("n1")
