@@ -105,7 +105,7 @@ func (r *damagedRoom) waitMessages() (counts []uint64) {
 }
 
 // A server takes the messages of a lost block for deleted, and a follower that catches up from its snapshot deletes
-// them too. That is why membership checks the store (internal/storecheck). If this fails, the server may have learnt
+// them too. That is why membership checks the store (internal/guard/storecheck). If this fails, the server may have learnt
 // to protect itself.
 func TestDamageSpreadsFromALeader(t *testing.T) {
 	tier.Long(t)

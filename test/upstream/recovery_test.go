@@ -52,7 +52,7 @@ func TestReplicaWithAnUnreadableSnapshotDoesNotVote(t *testing.T) {
 }
 
 // A consumer passes over a message with a wrong checksum, and only a reset brings it back. That is why membership rewinds
-// consumers after damage (internal/queues/skips.go), and why it cannot rewind one that began with new messages.
+// consumers after damage (internal/rooms/queues/skips.go), and why it cannot rewind one that began with new messages.
 func TestConsumerSkipsADamagedMessage(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()

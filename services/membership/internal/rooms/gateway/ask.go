@@ -18,7 +18,7 @@ import (
 	"unibus.internal/internal/tick"
 )
 
-// This file relays live requests (NATS request-reply within a room) and their responses. bus/subject_request.go
+// This file relays live requests (NATS request-reply within a room) and their responses. Package protocol
 // describes their subjects.
 //
 // They need neither a hold nor a fence, because each message is authorized separately and then sent at once. A message
