@@ -39,9 +39,3 @@ func (r AccountRights) WithImplicitAllowAll() AccountRights {
 func (p SubjectPatterns) listsOnlyAllowAll() bool {
 	return len(p.Allow) == 1 && p.Allow[0] == ">" && !slices.Contains(p.Deny, ">")
 }
-
-// GrantExactly returns the change that gives a user exactly rights, whatever they had before. It names everything that
-// rights allows, including a direction without an allow list.
-func GrantExactly(rights AccountRights) GrantChange {
-	return GrantChange{Rights: new(rights.WithExplicitAllowAll()), Replace: rights.IsReadOnly() || rights.IsSubscribeOnly()}
-}

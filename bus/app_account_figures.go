@@ -15,9 +15,6 @@ type AppFiguresQuery struct {
 	Limit   int        // at most MaxAppFigures; 0 means 100
 }
 
-// MaxAppFigures is the largest number of streams or consumers in one response.
-const MaxAppFigures = 1000
-
 // AppCoverage describes how old and how complete the statistics are. Each node polls its own server about every ten
 // seconds.
 type AppCoverage struct {
@@ -181,12 +178,6 @@ type AppRepeats struct {
 	Since      time.Time `json:"since"`
 	Until      time.Time `json:"until"`
 }
-
-// The keys in the metadata of a consumer or stream that state its [AppIntent].
-const (
-	AppMaxRestKey = "unibus.max_rest" // a duration, such as 15m or 2d
-	AppLossesKey  = "unibus.losses"   // "intended"
-)
 
 // AppIntent holds the behaviour that the metadata of a consumer or stream declares as intended, so that it isn't
 // reported as a problem. A stream's intent also applies to its consumers, unless they declare their own.

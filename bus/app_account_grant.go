@@ -65,7 +65,7 @@ func ValidateAccountAccess(list []AccountAccess) error {
 // Any other request must name all the access that it adds, or it is rejected with a Conflict error whose hint has the
 // commands that do. In particular:
 //
-//   - A user without access needs Rights that restrict both directions, or allow the pattern ">". See [GrantExactly].
+//   - A user without access needs Rights that restrict both directions, or allow the pattern ">".
 //   - Read-only or subscribe-only Rights need Replace to allow what the user's earlier permissions didn't.
 //   - A request that changes a temporary exception can't extend permissions that it does not mention.
 //

@@ -41,8 +41,3 @@ const longestHandle = "abcdefghijklmnopqrstuvwxyz012345"
 func withLongestHandle(text string) string {
 	return strings.ReplaceAll(text, HandlePlaceholder, longestHandle)
 }
-
-// CheckInboxPrefix is the inbox for the stored messages that unibus reads to compare replicas. Only a full grant may
-// subscribe below it. It is not below _INBOX, because the server checks deny rules against the stored subject of such a
-// message. No deny rule could then hide the message from a subscription to _INBOX.>.
-const CheckInboxPrefix = "_INBOX_unibus.check"

@@ -1,9 +1,5 @@
 package bus
 
-// HubDomain is the JetStream domain through which the clients of a leaf node reach the streams of its account. The
-// cluster's servers have no real domain: subject mappings in that account emulate it.
-const HubDomain = "hub"
-
 // LeafSettings are what a leaf node must know of the cluster.
 type LeafSettings struct {
 	Addresses  []string `json:"addresses" doc:"The address (host:port) on which each node accepts leaf node connections."`

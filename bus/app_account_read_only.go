@@ -13,10 +13,6 @@ import (
 // ReadAllStreams is the preset for inspecting every stream and consumer of an account, and getting stored messages.
 const ReadAllStreams Preset = readStreamKind + ":*"
 
-// ReadStreamFeature is the entry of FeaturesHeader with which a client says that it knows the read-stream preset. Other clients
-// see the mode of permissions that contain this preset as [AccountExtended].
-const ReadStreamFeature = "read-stream"
-
 const readStreamKind = "read-stream"
 
 // ReadOnlyRights returns the permissions of a read-only user, who can inspect streams and get stored messages, but can't publish

@@ -18,13 +18,9 @@ const (
 	AccountPatterns      AccountMode = "patterns"       // what the patterns, presets and responses allow
 )
 
-// RightsFeature is the entry of FeaturesHeader with which a client says that it understands extended permissions, such
-// as presets: see [AccountRights.IsExtended]. Other clients see the mode of such permissions as AccountExtended, so
-// that they can't mistake the plain patterns for the complete permissions.
-const (
-	RightsFeature               = "rights"
-	AccountExtended AccountMode = "extended" // it is never stored, and cannot be granted
-)
+// AccountExtended is the mode that an older client sees for permissions that it doesn't understand, so that it can't mistake
+// the plain patterns for all of them: see [AccountRights.IsExtended]. It is never stored, and cannot be granted.
+const AccountExtended AccountMode = "extended"
 
 const maxAccountPatternLength = 128
 

@@ -18,10 +18,6 @@ const (
 	ShareConsumer ShareKind = "consumer" // the importer pulls from one consumer of the exporter, or mirrors through it
 )
 
-// ShareReplies matches the reply subjects that the exporter sees on requests from another account. Its responders must be
-// allowed to publish there.
-const ShareReplies = "_R_.>"
-
 // The audit log actions for a share that the first server has loaded, and for one that no server has any more. The
 // entry's detail is the share's row of the inventory.
 const (

@@ -3,8 +3,6 @@ package bus
 import (
 	"strings"
 	"testing"
-
-	"unibus.internal/bus/wire/wildcard"
 )
 
 func TestParseShare(t *testing.T) {
@@ -53,24 +51,4 @@ func TestSharesThatReachTooFarAreRefused(t *testing.T) {
 			t.Errorf("%q: %v, want %q", row, err, want)
 		}
 	}
-}
-
-// What is accepted can be written back, needs no quoting, and reaches nothing that is reserved.
-func FuzzParseShare(f *testing.F) {
-	f.Add("from=shop to=stats subjects=orders.*.> as=shop.*.>")
-	f.Add("from=shop to=stats consumer=ORDERS/to-stats")
-	f.Fuzz(func(t *testing.T, row string) {
-		s, err := ParseShare(row)
-		if err != nil {
-			return
-		}
-		if again, err := ParseShare(s.String()); again != s || err != nil || strings.ContainsAny(s.String(), "\"'`\\$#;{}\n") {
-			t.Fatalf("%q is written as %q: %v", row, s, err)
-		}
-		for _, reserved := range []string{"$JS.>", "$KV.>", "$O.>", "$SYS.>", "_INBOX.>", ShareReplies} {
-			if s.Kind != ShareConsumer && (wildcard.Overlaps(reserved, s.Subject) || wildcard.Overlaps(reserved, s.ImportedAs())) {
-				t.Fatalf("%q reaches %s", row, reserved)
-			}
-		}
-	})
 }

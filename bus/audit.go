@@ -17,19 +17,8 @@ const (
 )
 
 // AuditConnectionLimit is the audit log action that reports a user with more connections than the servers allow. While the
-// user is over the limit, each auth service logs it once per AuditConnectionLimitInterval.
-const (
-	AuditConnectionLimit         = "connect.crowded"
-	AuditConnectionLimitInterval = 10 * time.Minute
-)
-
-// AuditResults returns the possible values of AuditEntry.Result. Only AuditConnect entries use "allow" and "deny".
-func AuditResults() []string {
-	return []string{"ok", "already", "unproven", "refused", "failed", "allow", "deny"}
-}
-
-// AuditVerifyTimeout is the timeout for reading and verifying the whole audit log, which can take 512 MiB on each node.
-const AuditVerifyTimeout = 2 * time.Minute
+// user is over the limit, each auth service repeats it every ten minutes.
+const AuditConnectionLimit = "connect.crowded"
 
 // AuditEntry is one entry of the audit log. It never contains a secret: no token, seed, signature, payload or request
 // body.

@@ -28,9 +28,6 @@ func ParseBlobName(s string) (BlobName, error) {
 	return BlobName(s), nil
 }
 
-// BlobNamePattern approximates the names that ParseBlobName accepts, as a regular expression for the documentation.
-const BlobNamePattern = `^[^-/\\\x00-\x20\x7f]([^/\\\x00-\x1f\x7f]{0,253}[^/\\\x00-\x20\x7f])?$`
-
 // blobNameProblem returns why s is not a valid file name, or "" if it is valid.
 func blobNameProblem(s string) string {
 	if s == "" || s == "." || s == ".." {

@@ -18,10 +18,6 @@ type Limit struct {
 // LimitRooms is the Limit.Name of the storage space for durable rooms and files.
 const LimitRooms = "rooms"
 
-// MemberStorageFraction is the fraction of a store's capacity that non-admin users may fill. It is reported as the store's
-// Limit. The rest is reserved for admins.
-const MemberStorageFraction = 0.8
-
 // CapacityWarningPeriod is how far ahead a forecast triggers a warning: long enough to order a disk.
 const CapacityWarningPeriod = 42 * 24 * time.Hour
 

@@ -105,11 +105,3 @@ func FormatIssuerKeys(keys []IssuerKey) string {
 	text, _ := json.Marshal(set) // cannot fail for the keys that ParseIssuerKeys returns
 	return string(text)
 }
-
-// IssuerKeyIDs returns the ID of each key.
-func IssuerKeyIDs(keys []IssuerKey) (ids []string) {
-	for _, k := range keys {
-		ids = append(ids, k.ID)
-	}
-	return ids
-}

@@ -15,13 +15,3 @@ const AttentionKnownSecrets AttentionKind = "known_secrets"
 // ReasonKeepNeedsUpgrade is the reason why a cluster can't store the decision to keep secrets: its upgrade to storage
 // format version 13 isn't finished.
 const ReasonKeepNeedsUpgrade ErrorReason = "keep_needs_upgrade"
-
-// SecretsIn returns the credentials in c that have a secret: keys, tokens, webhooks and invites.
-func SecretsIn(c Credentials) Credentials {
-	return Credentials{Keys: c.Keys, Tokens: c.Tokens, Hooks: c.Hooks, Invites: c.Invites}
-}
-
-// CountSecrets returns the number of credentials in c that have a secret.
-func CountSecrets(c Credentials) int {
-	return len(c.Keys) + len(c.Tokens) + len(c.Hooks) + len(c.Invites)
-}

@@ -125,9 +125,6 @@ type MembershipTerms struct {
 	Topics     *TopicPermissions `json:"topics,omitempty" doc:"The topics that the member is restricted to, if any."`
 }
 
-// ImminentLoss is the period within which a UserOutcome counts an upcoming expiry as a loss of access.
-const ImminentLoss = 24 * time.Hour
-
 // UserOutcome is what all changes of a PlanRequest together do to one user.
 type UserOutcome struct {
 	User            UserInfo `json:"user" doc:"The user after all changes."`

@@ -196,9 +196,6 @@ type MemberGrant struct {
 	Afterwards RoomRole `json:"afterwards,omitempty" doc:"With replace, the lower role that the member gets after expires_at."`
 }
 
-// ReplaceMemberFeature is the entry of ClusterNode.Features with which a node says that it accepts MemberGrant.Replace.
-const ReplaceMemberFeature = "replace-member"
-
 // Validate checks the grant's role, topics and expiry. An expiry must be after now, and no later than the year 9999.
 func (g MemberGrant) Validate(now time.Time) error {
 	if _, err := ParseRoomRole(string(g.Role)); err != nil {

@@ -71,15 +71,8 @@ const (
 	RoomArchived RoomStatus = "archived"
 )
 
-// RoomVersion and MembershipVersion are the only record versions that this build
-// writes and understands: see UserVersion.
-const (
-	RoomVersion = 1
-)
-
-// MaxReaderPayload is the largest message, in bytes, that the servers accept from a
-// connection whose user may publish in no room.
-const MaxReaderPayload = 1 << 10
+// RoomVersion is the only version of a room's record that this build writes and understands.
+const RoomVersion = 1
 
 // Room is the record of one room. The bucket UNIBUS_users stores it under room.<room>.
 // Encrypted never changes, and Durable only from false to true.

@@ -13,13 +13,9 @@ import (
 // a durable room. The zero value is the empty set.
 type Sequences string
 
-// The maximum encoded lengths, in bytes, of the Sequences in a room's record. MaxDeletedSetBytes applies to the set of
-// deleted messages, and fits about 6,000 non-adjacent ones, or 2,400 with the long numbers of a restored room. All sets of
-// a room must fit into one 64 KiB record.
-const (
-	MaxSequences       = 4 << 10
-	MaxDeletedSetBytes = 40 << 10
-)
+// MaxDeletedSetBytes is the maximum encoded length of a room's set of deleted messages. It fits about 6,000 non-adjacent
+// ones, or 2,400 with the long numbers of a restored room. All sets of a room must fit into one 64 KiB record.
+const MaxDeletedSetBytes = 40 << 10
 
 type sequenceRange struct{ first, last uint64 }
 

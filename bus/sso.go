@@ -2,9 +2,7 @@ package bus
 
 import (
 	"cmp"
-	"crypto/sha256"
 	"crypto/x509"
-	"encoding/base64"
 	"maps"
 	"net"
 	"net/url"
@@ -127,7 +125,6 @@ func (s SSOSettings) validateAccounts() error {
 const (
 	DefaultSignInTTL = 7 * 24 * time.Hour
 	SSORedirect      = "http://127.0.0.1/"
-	SSOClaim         = "groups"
 
 	minSSOLifetime, maxSSOLifetime = 10 * time.Second, 366 * 24 * time.Hour
 	maxSSOGroups                   = 200
@@ -373,16 +370,6 @@ type SignIn struct {
 	// AccessToken lets a node read the groups from the provider's userinfo endpoint. Set it only if SSOClientConfig.Userinfo is
 	// true, because the token may be valid for other services too.
 	AccessToken string `json:"access_token,omitempty"`
-}
-
-// SSONonce returns the nonce of a sign-in. It binds the provider's token to one key and one
-// challenge: whoever gets hold of the token cannot use it for another key.
-//
-// The key alone wouldn't be enough. Gitea repeats the nonce in refreshed tokens, even for a disabled account, so only a
-// new challenge shows that the user has signed in again.
-func SSONonce(k UserKey, challenge string) string {
-	sum := sha256.Sum256([]byte("unibus/v1/sso\x00" + k.Hex() + "\x00" + challenge))
-	return base64.RawURLEncoding.EncodeToString(sum[:])
 }
 
 // HandleFrom derives a handle from a name or email address. It returns "" if that is not possible.

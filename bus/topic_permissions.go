@@ -30,12 +30,9 @@ const (
 	maxTopicPatternLength = 128
 )
 
-// FeaturesHeader is the HTTP request header in which a client lists the features that it understands, separated by
-// commas. TopicsFeature is such a feature: the client knows that a membership can have TopicPermissions. Every other
-// client sees the role of such a membership as LimitedRole, so that it cannot take it for a membership of the whole room.
-const (
-	LimitedRole RoomRole = "limited" // it is never stored, and cannot be granted
-)
+// LimitedRole is the role that an older client sees for a membership with TopicPermissions, so that it cannot take it for a
+// membership of the whole room. It is never stored, and cannot be granted.
+const LimitedRole RoomRole = "limited"
 
 // Validate returns an Invalid error if a member with this role can't have the topic permissions p, or if p has too many
 // patterns or a malformed one. A nil p means no restrictions, and is always valid.

@@ -78,10 +78,6 @@ const (
 	Auditor Role = "auditor"
 )
 
-// AuditorFeature is the entry of FeaturesHeader with which a client says that it knows the role Auditor. Other clients see an
-// auditor as a Member, with IsAuditor set.
-const AuditorFeature = "auditor"
-
 // MayInspect reports whether the role sees all users, rooms and grants, the cluster's state and the audit log. No role gives the
 // messages or files of a room.
 func (r Role) MayInspect() bool { return r == Admin || r == Auditor }

@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/apiconn"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // Audit returns one page of the audit log, oldest first. To get the following page, call it again with q.After set to
@@ -72,7 +73,7 @@ func (c *Client) requestAuditReport(ctx context.Context, extraSigners []string) 
 	path := pathOf("/v1/audit/verify").withQuery("signers", strings.Join(extraSigners, ","))
 	out, err := requestJSON[struct{ Report bus.AuditReport }](ctx, c, path, apiconn.Request{
 		Method:     http.MethodGet,
-		Idempotent: true, Timeout: bus.AuditVerifyTimeout,
+		Idempotent: true, Timeout: protocol.AuditVerifyTimeout,
 	}, nil)
 	return out.Report, err
 }

@@ -9,7 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // errDenied means that a server denied the user permission to publish on a subject. The denial may be temporary, if a new
@@ -20,7 +20,7 @@ var errDenied = errors.New("the server refuses the message")
 // room gets a connection with a small payload limit, so the error is nats.ErrMaxPayload. If the user has since gained
 // write permission, the next connection accepts larger messages.
 func (c *serverConn) isReadOnlyError(err error) bool {
-	return errors.Is(err, nats.ErrMaxPayload) && c.nc.MaxPayload() == bus.MaxReaderPayload
+	return errors.Is(err, nats.ErrMaxPayload) && c.nc.MaxPayload() == protocol.MaxReaderPayload
 }
 
 // maxDeniedSubjects is the most denials that a connection remembers, because an application can use any number of

@@ -286,7 +286,7 @@ func (w *auditedWorld) testRoleEnds(t *testing.T) {
 	}
 }
 
-// A client that doesn't send bus.AuditorFeature sees an auditor as a member, so that it meets no role that it doesn't know.
+// A client that doesn't send protocol.AuditorFeature sees an auditor as a member, so that it meets no role that it doesn't know.
 func (w *auditedWorld) testClientWithoutFeature(t *testing.T) {
 	var shown struct{ User bus.UserInfo }
 	w.AdminClient.Want(t, http.StatusOK, "GET", "/v1/users/audrey", nil).Decode(t, &shown)

@@ -39,7 +39,7 @@ var patternControls = []Control{
 	},
 	{
 		"own-traffic-of-checks", "a subscription to _INBOX.> gets the subjects and headers of all streams while replicas are compared",
-		[]Edit{{ctlDir + "/internal/ops/compare/app_replicas.go", "nats.CustomInboxPrefix(bus.CheckInboxPrefix)", `nats.CustomInboxPrefix("_INBOX.unibus-backup")`}},
+		[]Edit{{ctlDir + "/internal/ops/compare/app_replicas.go", "nats.CustomInboxPrefix(protocol.CheckInboxPrefix)", `nats.CustomInboxPrefix(protocol.CheckInboxPrefix[:0] + "_INBOX.unibus-backup")`}},
 		[]Test{{Dir: "test/accounts", Name: "TestPatterns/own_traffic", WantMessage: "reads the traffic of unibus"}},
 	},
 	{

@@ -4,7 +4,7 @@ package controls
 var secretControls = []Control{
 	{
 		"known-secrets-exit", "a revocation succeeds although the person knows working secrets",
-		[]Edit{{"cli/unibusctl/internal/cmd/accesscmd/user_revoke.go", `o.secrets == "" && bus.CountSecrets(undecided) > 0`, "false && bus.CountSecrets(undecided) > 0"}},
+		[]Edit{{"cli/unibusctl/internal/cmd/accesscmd/user_revoke.go", `o.secrets == "" && record.CountSecrets(undecided) > 0`, "false && record.CountSecrets(undecided) > 0"}},
 		[]Test{{Dir: "test/grants", Name: "TestKnownSecretsAndRotation", WantMessage: "want exit code 4"}},
 	},
 	{

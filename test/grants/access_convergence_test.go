@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -299,7 +300,7 @@ func (c *convergenceRun) changeGrantByHand(r *convergenceRound, u *convergenceUs
 	rights, end := pickLevel(random).rights(), pick(random, endsNever, endsDuringTest, endsNextWeek)
 	u.wasAboutToExpire[inAccount] = u.wasAboutToExpire[inAccount] || end == endsDuringTest
 
-	request := bus.GrantExactly(rights)
+	request := record.GrantExactly(rights)
 	request.ExpiresAt = end.time(r.expiry)
 	request.Expires = request.ExpiresAt != nil
 	request.Temporary = request.Expires

@@ -144,7 +144,7 @@ func (r *planRun) changeByHand() {
 	r.try(func(ctx context.Context) (res change.Result, err error) {
 		switch r.IntN(16) {
 		case 0, 1, 2:
-			c := bus.GrantExactly(oneOf(r, planRights...))
+			c := record.GrantExactly(oneOf(r, planRights...))
 			c.ExpiresAt = r.someExpiry()
 			c.Expires, c.Temporary = c.ExpiresAt != nil, r.IntN(2) == 0
 			return r.Store.GrantAccount(ctx, account, k, c)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/record"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
@@ -146,7 +147,7 @@ func (a *escalationAttempt) signInAsLead(name string) *team.Person {
 	team.NoError(t, err)
 	token := a.provider.Token("unibus", external.Claims{
 		"sub": p.Name, "preferred_username": p.Name, "groups": []string{"leads"},
-		"auth_time": time.Now().Unix(), "nonce": bus.SSONonce(p.Key(), offer.Challenge),
+		"auth_time": time.Now().Unix(), "nonce": protocol.SSONonce(p.Key(), offer.Challenge),
 	})
 	_, err = api.SignIn(t.Context(), bus.SignIn{IDToken: token, Challenge: offer.Challenge})
 	team.NoError(t, err)

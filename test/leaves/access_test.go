@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
@@ -122,7 +123,7 @@ func (w world) checkMappings() {
 	t := w.T
 	site := external.StartSite(t, w.server(), w.siteDir("store"))
 	site.WaitForLink()
-	hub, err := jetstream.NewWithDomain(site.Connect(), bus.HubDomain)
+	hub, err := jetstream.NewWithDomain(site.Connect(), protocol.HubDomain)
 	must(t, err)
 	var bucket jetstream.KeyValue
 	cluster.WaitReady(t, patience, "a bucket in the cluster", func() error {

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -153,7 +154,7 @@ func (c *chain) restoreStreams() {
 	late, away := c.all[0], c.all[1]
 	c.T.Logf("%s gets commands after the backup, and %s misses the restore", late.name, away.name)
 	createStream(c.T, newJetStream(c.T, c.office), jetstream.StreamConfig{Name: "NEWS", Replicas: 3})
-	mirror := jetstream.StreamConfig{Name: "NEWS", Mirror: &jetstream.StreamSource{Name: "NEWS", Domain: bus.HubDomain}}
+	mirror := jetstream.StreamConfig{Name: "NEWS", Mirror: &jetstream.StreamSource{Name: "NEWS", Domain: protocol.HubDomain}}
 	createStream(c.T, newJetStream(c.T, away.nc), mirror)
 	news := c.send(c.office, "NEWS", 3)
 	late.line.isCut.Store(true)

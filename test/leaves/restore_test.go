@@ -9,7 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )
@@ -46,7 +46,7 @@ func TestRestoreWithSites(t *testing.T) {
 	w.call(office, "STREAM.PURGE.SALES", map[string]any{})
 	// A plain mirror, and the two directions of a slow link.
 	createStream(t, hub, jetstream.StreamConfig{Name: "PRICES", Replicas: 3})
-	createStream(t, local, jetstream.StreamConfig{Name: "PRICES", Mirror: &jetstream.StreamSource{Name: "PRICES", Domain: bus.HubDomain}})
+	createStream(t, local, jetstream.StreamConfig{Name: "PRICES", Mirror: &jetstream.StreamSource{Name: "PRICES", Domain: protocol.HubDomain}})
 	w.limitWindows(office, linked.nc, "linked")
 	exchange := func() (scans []string) {
 		w.wantStoredOnce(linked.nc, "PRICES", w.send(office, "PRICES", 3))

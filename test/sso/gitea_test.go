@@ -21,6 +21,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/test/browser"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -310,7 +311,7 @@ func (g *giteaSuite) captureLogin(ctx context.Context, t *testing.T, p *team.Per
 	back := "http://127.0.0.1:9/"
 	page := v.from.PageURL + "?" + url.Values{
 		"client_id": {v.offer.ClientID}, "response_type": {"code"}, "redirect_uri": {back}, "scope": {v.from.Scopes}, "state": {"s"},
-		"nonce": {bus.SSONonce(p.Key(), v.offer.Challenge)}, "code_challenge": {challenge}, "code_challenge_method": {"S256"},
+		"nonce": {protocol.SSONonce(p.Key(), v.offer.Challenge)}, "code_challenge": {challenge}, "code_challenge_method": {"S256"},
 	}.Encode()
 	ended, err := g.gitea.signIn(ctx, page, name)
 	if err != nil {

@@ -114,7 +114,7 @@ func waitForUpgradeReports(w team.GrantWorld, upgraded int) {
 				if n.Status != bus.NodeUnresponsive {
 					responding++
 				}
-				if slices.Contains(n.Features, bus.ReplaceMemberFeature) {
+				if slices.Contains(n.Features, protocol.ReplaceMemberFeature) {
 					withFeature++
 				}
 			}

@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/natsperm"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/patterns"
@@ -91,7 +92,7 @@ func (s *servers) listen(t *testing.T, user, filter string) (received func() []s
 }
 
 // The server checks a deny against the stored subject of what a consumer delivers, and not against the subject that it delivers to.
-// So replicas are compared outside _INBOX (bus.CheckInboxPrefix), and the guide to accounts says what subscribe-only still reads.
+// So replicas are compared outside _INBOX (protocol.CheckInboxPrefix), and the guide to accounts says what subscribe-only still reads.
 func TestDeniesApplyToStoredSubjects(t *testing.T) {
 	t.Parallel()
 	inboxes := bus.AccountRights{Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Allow: []string{"_INBOX.>"}}}
@@ -115,7 +116,7 @@ func TestDeniesApplyToStoredSubjects(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	deliver(bus.CheckInboxPrefix + ".x")
+	deliver(protocol.CheckInboxPrefix + ".x")
 	if got := inInboxes(); slices.Contains(got, "$KV.b.key") {
 		t.Errorf("a subscription to _INBOX.> receives what is delivered outside it: %q", got)
 	}

@@ -81,7 +81,7 @@ func (c *Cluster) newHTTPRequest(ctx context.Context, i int, r Request) (req *ht
 	req.Header.Set("Accept", "application/json, application/problem+json")
 
 	// Tell the node which newer features this client understands.
-	req.Header.Set(protocol.FeaturesHeader, protocol.TopicsFeature+","+bus.AuditorFeature+","+bus.RightsFeature+","+bus.ReadStreamFeature)
+	req.Header.Set(protocol.FeaturesHeader, protocol.TopicsFeature+","+protocol.AuditorFeature+","+protocol.RightsFeature+","+protocol.ReadStreamFeature)
 	if len(r.Body) > 0 {
 		req.Header.Set("Content-Type", "application/json")
 	}

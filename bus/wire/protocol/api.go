@@ -1,6 +1,10 @@
 package protocol
 
-import "unibus.internal/bus"
+import (
+	"time"
+
+	"unibus.internal/bus"
+)
 
 // Problem is an error response of the API, in the format of RFC 9457.
 type Problem struct {
@@ -70,7 +74,20 @@ type BatchResponse struct {
 	Body   []byte `json:"body" doc:"The response's JSON body, encoded as base64."`
 }
 
-const (
-	FeaturesHeader = "Unibus-Features"
-	TopicsFeature  = "topics"
-)
+// AuditConnectionLimitInterval is how often each auth service logs [bus.AuditConnectionLimit] for a user who stays over the limit.
+const AuditConnectionLimitInterval = 10 * time.Minute
+
+// AuditResults returns the possible values of AuditEntry.Result. Only AuditConnect entries use "allow" and "deny".
+func AuditResults() []string {
+	return []string{"ok", "already", "unproven", "refused", "failed", "allow", "deny"}
+}
+
+// AuditVerifyTimeout is the timeout for reading and verifying the whole audit log, which can take 512 MiB on each node.
+const AuditVerifyTimeout = 2 * time.Minute
+
+// BlobNamePattern approximates the names that ParseBlobName accepts, as a regular expression for the documentation.
+const BlobNamePattern = `^[^-/\\\x00-\x20\x7f]([^/\\\x00-\x1f\x7f]{0,253}[^/\\\x00-\x20\x7f])?$`
+
+// MaxReaderPayload is the largest message, in bytes, that the servers accept from a
+// connection whose user may publish in no room.
+const MaxReaderPayload = 1 << 10

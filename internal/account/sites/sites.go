@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/natsd/jsapi"
 )
@@ -79,7 +80,7 @@ func DomainOf(external *jsapi.External) bus.Handle {
 }
 
 // IsInCluster reports whether a site's mirror or source reads one of the cluster's streams.
-func IsInCluster(origin jsapi.Selection) bool { return DomainOf(origin.External) == bus.HubDomain }
+func IsInCluster(origin jsapi.Selection) bool { return DomainOf(origin.External) == protocol.HubDomain }
 
 // Streams is a site's response to STREAM.LIST.
 type Streams struct {

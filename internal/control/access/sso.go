@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/ssorule"
 	"unibus.internal/internal/control/transition"
@@ -303,7 +304,7 @@ func applyToken(s State, sso bus.SSO, u record.User, token Token) (account bus.A
 	}
 
 	if account.LacksAt != nil {
-		return account, missingGroupsError(cmp.Or(sso.Claim, bus.SSOClaim), token.Groups)
+		return account, missingGroupsError(cmp.Or(sso.Claim, protocol.SSOClaim), token.Groups)
 	}
 	if token.SignedIn.After(account.SignedInAt) {
 		account.SignedInAt = token.SignedIn.UTC().Truncate(time.Millisecond)

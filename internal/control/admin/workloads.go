@@ -42,7 +42,7 @@ func (l *Live) SetIssuer(ctx context.Context, name bus.IssuerName, settings bus.
 	// For the audit log, say whether the nodes fetch the issuer's public keys, or which keys were entered manually.
 	detail := fmt.Sprintf("issuer %.32s, %s, fetched keys", name, settings.URL)
 	if keys, err := bus.ParseIssuerKeys([]byte(settings.Keys)); err == nil {
-		detail = fmt.Sprintf("issuer %.32s, %s, pasted keys %s", name, settings.URL, strings.Join(bus.IssuerKeyIDs(keys), " "))
+		detail = fmt.Sprintf("issuer %.32s, %s, pasted keys %s", name, settings.URL, strings.Join(record.IssuerKeyIDs(keys), " "))
 	}
 	if settings.CA != "" {
 		detail += ", with its own CA"

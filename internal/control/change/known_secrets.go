@@ -32,7 +32,7 @@ func DepartedUsers(state access.State) []bus.DepartedUser {
 		}
 
 		d := describeDeparted(state, index, u.User)
-		if bus.CountSecrets(d.Left)+len(d.Left.Workloads)+len(d.Left.Issuers)+len(d.Left.UnmarkedUsers) > 0 {
+		if record.CountSecrets(d.Left)+len(d.Left.Workloads)+len(d.Left.Issuers)+len(d.Left.UnmarkedUsers) > 0 {
 			departed = append(departed, d)
 		}
 	}
@@ -136,7 +136,7 @@ func (s *Store) KeepSecrets(ctx context.Context, k bus.UserKey) (Result, error) 
 		selectSecrets(departed.Left, func(id string) bool { ids = append(ids, id); return false })
 
 		newUser := oldUser
-		isDecided := bus.CountSecrets(departed.Undecided) == 0
+		isDecided := record.CountSecrets(departed.Undecided) == 0
 		if !isDecided {
 			newUser.KeptSecrets = &ids
 			newUser.SecretsKeptAt = timestampOf(state)

@@ -17,7 +17,7 @@ func (w secretsWorld) wantUndecided(when, want string) {
 	w.t.Helper()
 	var got []string
 	for _, d := range DepartedUsers(w.State()) {
-		if c := d.Undecided; bus.CountSecrets(c) > 0 {
+		if c := d.Undecided; record.CountSecrets(c) > 0 {
 			got = append(got, fmt.Sprintf("%s: %d keys, %d tokens, %d hooks", d.User.Handle, len(c.Keys), len(c.Tokens), len(c.Hooks)))
 		}
 	}

@@ -330,7 +330,7 @@ func (req grantRequest) change() bus.GrantChange {
 	var c bus.GrantChange
 	switch {
 	case req.role != none:
-		c = bus.GrantExactly(req.role.rights())
+		c = record.GrantExactly(req.role.rights())
 	case req.denies == publishCancel:
 		c = record.ChangeRights(&bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Deny: []string{"orders.cancel"}}}, false)
 	case req.denies == subscribeHR:

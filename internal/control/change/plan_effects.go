@@ -8,6 +8,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/impact"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/control/transition"
 )
 
@@ -106,12 +107,12 @@ func isSameTerms(a, b bus.MembershipTerms) bool {
 		a.ByGroup == b.ByGroup && a.Topics.Equal(b.Topics)
 }
 
-// outcomeOf compares the access that user k has without and with a whole plan, both now and after bus.ImminentLoss.
+// outcomeOf compares the access that user k has without and with a whole plan, both now and after record.ImminentLoss.
 func outcomeOf(initial, final access.State, k bus.UserKey) bus.UserOutcome {
 	after := userAccessIn(final, k)
 	outcome := bus.UserOutcome{User: after.User, LosesAccess: impact.ConsequencesOf(userAccessIn(initial, k), after, final.Now).LosesAccess}
 
-	for _, at := range []time.Time{final.Now, final.Now.Add(bus.ImminentLoss)} {
+	for _, at := range []time.Time{final.Now, final.Now.Add(record.ImminentLoss)} {
 		change := impact.ConsequencesOf(lastingAccessAt(initial, k, at), lastingAccessAt(final, k, at), at)
 		endsGrant := slices.ContainsFunc(change.Grants, func(d bus.GrantDiff) bool { return d.After == nil })
 		outcome.LosesAccessSoon = outcome.LosesAccessSoon || change.LosesAccess

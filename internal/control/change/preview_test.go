@@ -21,7 +21,7 @@ func TestPreviewGrantAgreesWithStore(t *testing.T) {
 		{Rights: &bus.AccountRights{Mode: bus.AccountSubscribeOnly}},
 		{Rights: full, Expires: true, ExpiresAt: inOneHour, Temporary: true},
 		{Rights: denyOrders, Amend: true},
-		bus.GrantExactly(bus.ReadOnlyRights()),
+		record.GrantExactly(bus.ReadOnlyRights()),
 		{MaxConnections: new(bus.ConnectionLimit(2))},
 		{FollowGroups: true}, // rejected, because the user has no single sign-on
 	}

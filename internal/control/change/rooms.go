@@ -219,7 +219,7 @@ func (s *Store) MarkUnerased(ctx context.Context, id bus.RoomID, seq uint64, nod
 
 	return all, s.editUnerased(ctx, id, func(unerased bus.UnerasedMessages) (err error) {
 		for _, node := range newNodes {
-			if unerased[node], err = unerased[node].With(seq, bus.MaxSequences); err != nil { // adds seq to the node's set, which has a size limit
+			if unerased[node], err = unerased[node].With(seq, record.MaxSequences); err != nil { // adds seq to the node's set, which has a size limit
 				return err
 			}
 		}

@@ -16,7 +16,7 @@ import (
 const (
 	// maxInviteFill is the fraction of the invites bucket that new invites may fill. The rest is reserved for the cursors of
 	// forwarders and read tokens, the daily usage records, and for redeeming and withdrawing invites.
-	maxInviteFill = bus.MemberStorageFraction
+	maxInviteFill = record.MemberStorageFraction
 	// maxRecordFill is the fraction of the users bucket that new users, rooms and memberships may fill. The rest is
 	// reserved for revocations, and for the lease renewal records without which nobody can log in.
 	maxRecordFill = 0.95

@@ -6,15 +6,15 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/lists"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/bus/wire/wildcard"
 )
 
 // This file converts the permissions stored in a grant into the NATS permissions that a connection gets at login.
 
-const (
-	// BackupInboxPrefix is the inbox for the responses and snapshots of backups, restores and repairs.
-	BackupInboxPrefix = "_INBOX.unibus-backup"
-)
+// BackupInboxPrefix is the inbox for the responses and snapshots of backups, restores and repairs. Only a full
+// grant may subscribe below it.
+const BackupInboxPrefix = "_INBOX.unibus-backup"
 
 // maxAddedDenyBytes limits the total size of the rules that leakDenies returns, because a credential must fit into one
 // NATS message.
@@ -104,7 +104,7 @@ func internalTrafficDenies(p bus.SubjectPatterns) (denies []string) {
 		return wildcard.Overlaps(wildcard.WidestSubscription(pattern), subjects)
 	}
 
-	for _, internalSubjects := range []string{BackupInboxPrefix + ".>", bus.CheckInboxPrefix + ".>", restoreUploads} {
+	for _, internalSubjects := range []string{BackupInboxPrefix + ".>", protocol.CheckInboxPrefix + ".>", restoreUploads} {
 		if wildcard.AnyMatches(effectiveAllows(p), internalSubjects, canReceive) && !wildcard.AnyCovers(p.Deny, internalSubjects) {
 			denies = append(denies, internalSubjects)
 		}

@@ -6,10 +6,11 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 func FuzzBlobName(f *testing.F) {
-	pattern := regexp.MustCompile(bus.BlobNamePattern)
+	pattern := regexp.MustCompile(protocol.BlobNamePattern)
 	f.Add("a b.c")
 	f.Add("Sto\u0308rung")
 	f.Fuzz(func(t *testing.T, s string) {

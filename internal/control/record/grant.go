@@ -225,3 +225,9 @@ func (u User) MayBeLeaf(account bus.AppAccount, now time.Time) bool {
 	grant, hasGrant := u.GrantFor(account, now)
 	return hasGrant && grant.Mode == bus.AccountFull && u.Kind().IsMachine() && u.ActiveAt(now)
 }
+
+// GrantExactly returns the change that gives a user exactly rights, whatever they had before. It names everything that
+// rights allows, including a direction without an allow list.
+func GrantExactly(rights bus.AccountRights) bus.GrantChange {
+	return bus.GrantChange{Rights: new(rights.WithExplicitAllowAll()), Replace: rights.IsReadOnly() || rights.IsSubscribeOnly()}
+}

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus/wire/secrets"
 )
 
+// The limits of hooks.
 const (
 	HooksPerRoom = 10
 	// HookOverlap is the time for which the previous secret stays valid after a

@@ -18,3 +18,14 @@ const (
 
 // MaxIssuers is how many issuers of workload tokens a cluster can trust.
 const MaxIssuers = 100
+
+// MemberStorageFraction is the fraction of a store's capacity that non-admin users may fill. It is reported as the store's
+// Limit. The rest is reserved for admins.
+const MemberStorageFraction = 0.8
+
+// ImminentLoss is the period within which a [bus.UserOutcome] counts an upcoming expiry as a loss of access.
+const ImminentLoss = 24 * time.Hour
+
+// MaxSequences is the maximum encoded length, in bytes, of each set of sequences in a room's record, except for that of the
+// deleted messages: see [bus.MaxDeletedSetBytes].
+const MaxSequences = 4 << 10

@@ -8,10 +8,8 @@ import (
 	"unibus.internal/bus/wire/secrets"
 )
 
-const (
-	// MaxLoginTokens is the number of valid tokens that a user may have.
-	MaxLoginTokens = 20
-)
+// MaxLoginTokens is the number of valid tokens that a user may have.
+const MaxLoginTokens = 20
 
 // LoginToken is the part of a user's record that describes one login token: a secret with which an application connects
 // to one application account, or to the user's rooms. The secret itself is not stored.

@@ -7,9 +7,8 @@ import (
 	"unibus.internal/bus"
 )
 
-const (
-	MembershipVersion = 1
-)
+// MembershipVersion is the only version of a membership that this build writes and understands: see UserVersion.
+const MembershipVersion = 1
 
 // MaxRoomsPerUser is the maximum number of rooms that a user can be in. It bounds the subjects in a connection's
 // permissions: each room costs the servers about 8 us and 2 KiB per connection.

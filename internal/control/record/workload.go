@@ -98,3 +98,11 @@ func (u User) WorkloadInfo(w bus.WorkloadLogin, now time.Time) bus.WorkloadInfo 
 	w.NotBefore = u.OldestWorkloadToken(w)
 	return bus.WorkloadInfo{WorkloadLogin: w, NKey: u.Key.NKey(), Handle: u.Handle}
 }
+
+// IssuerKeyIDs returns the ID of each key.
+func IssuerKeyIDs(keys []bus.IssuerKey) (ids []string) {
+	for _, k := range keys {
+		ids = append(ids, k.ID)
+	}
+	return ids
+}

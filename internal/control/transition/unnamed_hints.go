@@ -88,7 +88,7 @@ func (c Change) guessAlternatives(s grantState, request bus.GrantChange, unnamed
 		if withDenies := withDeniesOf(explicitDenies(former.AccountRights), asPatterns(requested)); !withDenies.Equal(asPatterns(requested)) {
 			withDenies.Publish.Deny = slices.Compact(slices.Sorted(slices.Values(withDenies.Publish.Deny)))
 			withDenies.Subscribe.Deny = slices.Compact(slices.Sorted(slices.Values(withDenies.Subscribe.Deny)))
-			guess("to keep their deny rules", bus.GrantExactly(withDenies))
+			guess("to keep their deny rules", record.GrantExactly(withDenies))
 		}
 	case len(requested.Presets)+len(requested.Publish.Allow)+len(requested.Subscribe.Allow) > 0:
 		amendOrReplace("to allow nothing else", onlyAllowed(requested, "" /* inbox */))
@@ -106,7 +106,7 @@ func (c Change) guessAlternatives(s grantState, request bus.GrantChange, unnamed
 		}
 	}
 
-	guess("to allow that", bus.GrantExactly(unnamed.period.AccountRights))
+	guess("to allow that", record.GrantExactly(unnamed.period.AccountRights))
 	return guesses
 }
 
@@ -120,13 +120,13 @@ func guessAfterExpiry(current record.AccountGrant, request bus.GrantChange, late
 		}
 		request.Rights = &rights
 	}
-	exact := bus.GrantExactly(*request.Rights)
+	exact := record.GrantExactly(*request.Rights)
 	request.Rights = exact.Rights
 	request.Replace = exact.Replace
 	request.Amend = false
 	request.MaxConnections = cmp.Or(request.MaxConnections, &current.MaxConnections)
 
-	laterRequest := bus.GrantExactly(later.AccountRights)
+	laterRequest := record.GrantExactly(later.AccountRights)
 	laterRequest.Expires = true
 	laterRequest.ExpiresAt = later.ExpiresAt
 	laterRequest.MaxConnections = &later.MaxConnections

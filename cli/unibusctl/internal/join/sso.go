@@ -24,6 +24,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
@@ -105,7 +106,7 @@ func (s *Session) Authorize(ctx context.Context, api *client.Client) (auth Autho
 	if auth.provider, err = client.FindProvider(ctx, auth.clientConfig); err != nil {
 		return auth, err
 	}
-	return auth, s.authorize(ctx, &auth, bus.SSONonce(api.Key(), auth.clientConfig.Challenge))
+	return auth, s.authorize(ctx, &auth, protocol.SSONonce(api.Key(), auth.clientConfig.Challenge))
 }
 
 // authorize lets the user sign in at auth.provider with their browser, and stores the resulting tokens in auth.

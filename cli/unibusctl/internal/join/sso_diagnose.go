@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/diag"
 )
 
@@ -37,7 +38,7 @@ func (r *SSOReport) diagnose(settings bus.SSOSettings, actual, ifUserinfoOn insp
 // diagnoseGroups adds a finding with the most likely reason if the user is in none of the configured groups. actual is
 // what a node read from the tokens, and ifUserinfoOn what it would read with "userinfo: true".
 func (r *SSOReport) diagnoseGroups(settings bus.SSOSettings, actual, ifUserinfoOn inspection) {
-	claim := cmp.Or(settings.Claim, bus.SSOClaim)
+	claim := cmp.Or(settings.Claim, protocol.SSOClaim)
 	isUserInGroup := func(g bus.SSOGroup) bool { return slices.Contains(actual.Groups, g.Group) }
 	providerOmitsGroups := r.Claims["_claim_names"] != nil || r.Claims["hasgroups"] != nil
 	switch {

@@ -7,6 +7,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/natsperm"
 )
 
@@ -38,7 +39,7 @@ func TestInboxFollowsGrant(t *testing.T) {
 		rights bus.AccountRights
 		want   string
 	}{
-		{bus.AccountRights{Mode: bus.AccountFull}, bus.CheckInboxPrefix + ".ui"},
+		{bus.AccountRights{Mode: bus.AccountFull}, protocol.CheckInboxPrefix + ".ui"},
 		{bus.AccountRights{Mode: bus.AccountSubscribeOnly}, ""},
 		{subscribing("_INBOX.>"), "_INBOX.ann"},
 		{subscribing("orders.>", "_INBOX_team.>"), "_INBOX_team"},

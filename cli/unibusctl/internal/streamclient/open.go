@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/natsperm"
 	"unibus.internal/internal/wording"
 )
@@ -77,7 +78,7 @@ func neededFlags(stream, consumerToAck string) []string {
 // users can subscribe to. ok is false if there is none.
 func chooseInbox(mode bus.AccountMode, permissions bus.SubjectPermissions, user bus.Handle) (prefix string, ok bool) {
 	if mode == bus.AccountFull {
-		return bus.CheckInboxPrefix + ".ui", true // only users with a full grant can read this prefix
+		return protocol.CheckInboxPrefix + ".ui", true // only users with a full grant can read this prefix
 	}
 
 	candidates := []string{"_INBOX." + string(user), "_INBOX"}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/access/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/streamclient"
 	"unibus.internal/internal/wording"
@@ -221,7 +222,7 @@ func (s *server) loadStreamSettings(
 	}
 
 	// The statistics need no grant. Without them, the answers that depend on counters remain "possibly".
-	if list, _ := s.loadStreams(ctx, bus.AppFiguresQuery{Account: account.Name, Limit: bus.MaxAppFigures}); list != nil {
+	if list, _ := s.loadStreams(ctx, bus.AppFiguresQuery{Account: account.Name, Limit: protocol.MaxAppFigures}); list != nil {
 		streams.RuleOutCounters(list.Streams)
 	}
 	return streams

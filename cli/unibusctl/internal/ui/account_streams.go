@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/streamclient"
 	"unibus.internal/internal/control/natsperm"
 )
@@ -69,7 +70,7 @@ func (s *server) loadAccountStats(ctx context.Context, account bus.AppAccount) (
 		return stats, nil
 	}
 
-	list, problems, err := s.loadStreamsAndAttention(ctx, bus.AppFiguresQuery{Account: account, Limit: bus.MaxAppFigures}, nil)
+	list, problems, err := s.loadStreamsAndAttention(ctx, bus.AppFiguresQuery{Account: account, Limit: protocol.MaxAppFigures}, nil)
 	stats.List = list
 
 	// problems covers all accounts, so keep only this one's.

@@ -7,6 +7,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/access/consequence"
 	"unibus.internal/cli/unibusctl/internal/access/offboard"
+	"unibus.internal/internal/control/record"
 )
 
 // explainedChange is an access change with a description of its consequences.
@@ -23,7 +24,7 @@ func accessChangeWithNotes[In any](handle handler[In, bus.Change]) action {
 	return accessChange(func(ctx context.Context, s *server, in In) (explainedChange, error) {
 		change, err := handle(ctx, s, in)
 
-		undecided := bus.CountSecrets(offboard.UndecidedAfter(change))
+		undecided := record.CountSecrets(offboard.UndecidedAfter(change))
 
 		var consequences bus.Consequences
 		if change.Consequences != nil {

@@ -7,13 +7,14 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // loadAllPages calls load for every page of a list of streams or consumers, and returns all entries with the revision
 // of their statistics. New statistics change the order of the list, so it starts again if they arrive between two
 // pages.
 func loadAllPages[T any](q bus.AppFiguresQuery, load pageLoader[T]) ([]T, string, error) {
-	q.Limit = bus.MaxAppFigures
+	q.Limit = protocol.MaxAppFigures
 	for attempt := 1; ; attempt++ {
 		all, revisions, err := loadEachPage(q, load)
 		last := revisions[len(revisions)-1]

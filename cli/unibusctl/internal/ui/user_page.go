@@ -7,6 +7,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/access/consequence"
 	"unibus.internal/cli/unibusctl/internal/access/offboard"
+	"unibus.internal/internal/control/record"
 )
 
 // userState is a user's status, or "expired" for an active user whose access has expired.
@@ -58,8 +59,8 @@ func (s *server) loadUserPage(ctx context.Context, user string) (any, error) {
 		return page, nil
 	}
 	page.Secrets = describeConsequences(bus.Consequences{Left: known.Left})
-	page.Known = bus.CountSecrets(known.Left)
-	page.Undecided = bus.CountSecrets(known.Undecided)
+	page.Known = record.CountSecrets(known.Left)
+	page.Undecided = record.CountSecrets(known.Undecided)
 	return page, nil
 }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/jwt/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/account/sites"
 	"unibus.internal/internal/backup/backuplogin"
 	"unibus.internal/internal/control/natsperm"
@@ -71,7 +72,7 @@ func decideBackup(keys BackupKeys, identity Request) (backupLogin, outcome) {
 		// To compare a stream's replicas. That takes ephemeral consumers, because only they can read a follower's
 		// replica.
 		publish = append(publish, "$JS.API.CONSUMER.CREATE.*", "$JS.API.CONSUMER.DELETE.*.*", "$JS.FC.>")
-		subscribe = append(subscribe, bus.CheckInboxPrefix+".>")
+		subscribe = append(subscribe, protocol.CheckInboxPrefix+".>")
 
 		// A stream may hold messages that its present settings would reject. So a restore stores the messages first,
 		// and applies those settings afterwards.

@@ -302,7 +302,7 @@ func (e *Enforcer) closeExcess(user *userConns, lists sys.ConnectionLists) {
 		defer e.delayKicksUntilFlush()()
 	}
 
-	if now := e.cfg.Now(); now.Sub(user.lastLimitAudit) >= bus.AuditConnectionLimitInterval {
+	if now := e.cfg.Now(); now.Sub(user.lastLimitAudit) >= protocol.AuditConnectionLimitInterval {
 		user.lastLimitAudit = now
 		e.cfg.Service.auditConnLimit(user.nkey, e.cfg.Limit, now)
 	}

@@ -165,7 +165,7 @@ const (
 func connLimits(a *access.Access) (subscriptions, payload int) {
 	payload = jwt.NoLimit
 	if !slices.ContainsFunc(a.Rooms, func(g access.Grant) bool { return g.Role.MayPublish() }) {
-		payload = bus.MaxReaderPayload
+		payload = protocol.MaxReaderPayload
 	}
 	return baseSubscriptions + subscriptionsPerRoom*len(a.Rooms), payload
 }

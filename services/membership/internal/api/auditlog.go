@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/apibody"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/services/membership/internal/api/route"
 	"unibus.internal/services/membership/internal/api/schema"
@@ -134,7 +135,7 @@ func auditOperations() []operation {
 				"that node, run `unibusctl audit verify --direct` instead, which reads the log from NATS and verifies it on " +
 				"your own machine. " +
 				"Add `--signer` with the key that you trust, because otherwise it accepts any signer.",
-			Response: auditReportAnswer{exampleReport}, Errors: []int{http.StatusForbidden}, Timeout: bus.AuditVerifyTimeout,
+			Response: auditReportAnswer{exampleReport}, Errors: []int{http.StatusForbidden}, Timeout: protocol.AuditVerifyTimeout,
 		}, auditVerify, (*api).verifyAudit),
 	}
 }

@@ -54,7 +54,7 @@ type caller struct {
 	admin      *admin.Live // reads and changes records on behalf of the caller, who need not be an admin
 
 	knowsTopics   bool                           // the client has sent protocol.TopicsFeature
-	knowsAuditors bool                           // the client has sent bus.AuditorFeature
+	knowsAuditors bool                           // the client has sent protocol.AuditorFeature
 	rightsSupport                                // which account permissions the client understands
 	reauthorize   func(state access.State) error // authorizes the caller again for the same request
 }
@@ -115,7 +115,7 @@ func (m *authMiddleware) newExchange(w http.ResponseWriter, r *http.Request, rou
 func (e *exchange) newCaller() *caller {
 	return &caller{
 		key: e.key, requestID: e.requestID, remoteAddr: e.remoteAddr.String(),
-		knowsTopics: hasFeature(e.r.Header, protocol.TopicsFeature), knowsAuditors: hasFeature(e.r.Header, bus.AuditorFeature),
+		knowsTopics: hasFeature(e.r.Header, protocol.TopicsFeature), knowsAuditors: hasFeature(e.r.Header, protocol.AuditorFeature),
 		rightsSupport: rightsSupportOf(e.r.Header),
 	}
 }

@@ -20,12 +20,12 @@ import (
 
 // rightsSupport says which account permissions a client understands, according to its protocol.FeaturesHeader.
 type rightsSupport struct {
-	knowsRights     bool // bus.RightsFeature
-	knowsReadStream bool // bus.ReadStreamFeature
+	knowsRights     bool // protocol.RightsFeature
+	knowsReadStream bool // protocol.ReadStreamFeature
 }
 
 func rightsSupportOf(h http.Header) rightsSupport {
-	return rightsSupport{hasFeature(h, bus.RightsFeature), hasFeature(h, bus.ReadStreamFeature)}
+	return rightsSupport{hasFeature(h, protocol.RightsFeature), hasFeature(h, protocol.ReadStreamFeature)}
 }
 
 // understands reports whether the client knows every permission feature that r uses.
@@ -175,9 +175,9 @@ func (c *caller) checkRightsNotDropped(holder string, current, next bus.AccountR
 // clientTooOldError returns the error for a client that would drop holder's current permissions because it can't read
 // them.
 func clientTooOldError(holder string, current bus.AccountRights) error {
-	features := bus.RightsFeature
+	features := protocol.RightsFeature
 	if current.HasReadStreamPreset() {
-		features += "," + bus.ReadStreamFeature
+		features += "," + protocol.ReadStreamFeature
 	}
 	return bus.E(bus.Conflict, "this client is too old for the grant of %s, and would drop these permissions: %s", holder, current).
 		WithHint("upgrade the client; if you wrote your own HTTP client, send the header %s: %s", protocol.FeaturesHeader, features)

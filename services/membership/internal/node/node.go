@@ -405,7 +405,7 @@ func (n *Node) newReport(input healthInput, d decision) protocol.NodeReport {
 		Away:  n.OutOfServiceReason() != "",            // out of service
 		Grant: d.permit.holderIfValid(input.now),       // the peer that this node permits to leave service
 
-		Features: []string{bus.ReplaceMemberFeature},
+		Features: []string{protocol.ReplaceMemberFeature},
 	}
 
 	if !ready {

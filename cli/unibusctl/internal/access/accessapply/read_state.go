@@ -6,10 +6,12 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/access/accessfile"
 	"unibus.internal/cli/unibusctl/internal/access/accessplan"
 	"unibus.internal/cli/unibusctl/internal/selftest"
 	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/record"
 )
 
 // This file reads the state of a cluster: its users, rooms and limits. read_sections.go reads what only some files need.
@@ -119,7 +121,7 @@ func readLimits(ctx context.Context, s *accessplan.State, cluster Cluster, f acc
 // may get such a request, because the client fails over between them.
 func findOlderNodes(status bus.Cluster) (names []string) {
 	for _, n := range status.Nodes {
-		if n.Status != bus.NodeUnresponsive && !slices.Contains(n.Features, bus.ReplaceMemberFeature) {
+		if n.Status != bus.NodeUnresponsive && !slices.Contains(n.Features, protocol.ReplaceMemberFeature) {
 			names = append(names, n.Node)
 		}
 	}
@@ -158,7 +160,7 @@ func freeRoomBytes(cluster bus.Cluster) (free int64) {
 	// rest too.
 	for _, l := range cluster.Limits {
 		if l.Name == bus.LimitRooms {
-			applyLimit(int64(float64(l.Limit)/bus.MemberStorageFraction), l.Used)
+			applyLimit(int64(float64(l.Limit)/record.MemberStorageFraction), l.Used)
 		}
 	}
 	return free

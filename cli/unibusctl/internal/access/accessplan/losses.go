@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/access/accessfile"
+	"unibus.internal/internal/control/record"
 )
 
 // This file limits how many users one plan may leave without access.
@@ -17,7 +18,7 @@ import (
 //   - p.lockedOut: serious losses, of which one plan may cause only a limited number.
 //   - p.leftWithLoginOnly: users who can still log in but have no room or account left, which only causes a warning.
 func (p *planner) findLosses() {
-	tomorrow := p.Now.Add(bus.ImminentLoss)
+	tomorrow := p.Now.Add(record.ImminentLoss)
 	for _, username := range slices.Sorted(maps.Keys(p.outcomes)) {
 		outcome := p.outcomes[username]
 		cannotLogInTomorrow := outcome.User.Status != bus.Active || accessfile.IsExpiredAt(outcome.User.FixedExpiry(), tomorrow)

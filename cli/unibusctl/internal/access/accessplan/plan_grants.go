@@ -267,7 +267,7 @@ func (p *planner) addGrantStep(stepPhase phase, key grantKey, current, want bus.
 	// Build the API request. With Expires set, it replaces the expiry with ExpiresAt, where nil means never. But
 	// setting any expiry, even "never", makes a grant independent of single sign-on groups. So leave it unset if want
 	// only limits a group's grant (Limited).
-	request := bus.GrantExactly(want.AccountRights)
+	request := record.GrantExactly(want.AccountRights)
 	request.Expires = !want.Limited
 	request.ExpiresAt = want.ExpiresAt
 	request.Default = becomesDefault
@@ -283,7 +283,7 @@ func (p *planner) addGrantStep(stepPhase phase, key grantKey, current, want bus.
 	if successor := want.Afterwards; successor != nil {
 		description += ", then " + successor.String()
 		request.Temporary = true
-		first := bus.GrantExactly(successor.AccountRights)
+		first := record.GrantExactly(successor.AccountRights)
 		first.Expires = true
 		first.ExpiresAt = successor.ExpiresAt
 		first.MaxConnections = &successor.MaxConnections

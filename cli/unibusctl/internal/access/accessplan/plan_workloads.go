@@ -142,7 +142,7 @@ func (p *planner) planIssuer(name bus.IssuerName, want bus.IssuerSettings) {
 func describeIssuerSettings(s bus.IssuerSettings) []string {
 	lines := []string{"url " + s.URL}
 	keys, _ := bus.ParseIssuerKeys([]byte(s.Keys)) // keys is empty if the nodes fetch them from the issuer
-	for _, id := range bus.IssuerKeyIDs(keys) {
+	for _, id := range record.IssuerKeyIDs(keys) {
 		lines = append(lines, "pasted key "+id)
 	}
 

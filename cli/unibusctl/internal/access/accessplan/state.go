@@ -38,7 +38,7 @@ type State struct {
 	FreeBytes     int64              // bytes that new durable rooms may reserve on each node; 0: unknown
 	MaxQueues     int                // of one room; 0: unknown
 	ConsumerUsage *bus.ConsumerUsage // nil: unknown, or the file has no new queue
-	OlderNodes    []string           // running nodes that may lack bus.ReplaceMemberFeature
+	OlderNodes    []string           // running nodes that may lack protocol.ReplaceMemberFeature
 	EndedGrants   []bus.GrantInfo    // see readEndedGrants
 }
 

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/wording"
 )
 
@@ -22,5 +23,5 @@ func DescribeWithdrawnKeys(current bus.IssuerInfo, next bus.IssuerSettings) stri
 	}
 
 	return fmt.Sprintf("tokens signed with key %s stop working for %s of issuer %s, and their connections are closed",
-		strings.Join(bus.IssuerKeyIDs(withdrawn), " or "), wording.Pluralize(current.Logins, "workload login"), current.Name)
+		strings.Join(record.IssuerKeyIDs(withdrawn), " or "), wording.Pluralize(current.Logins, "workload login"), current.Name)
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/bus/wire/wildcard"
 	"unibus.internal/internal/control/natsperm"
 )
@@ -158,7 +159,7 @@ func (c client) withDenied(patterns ...string) client {
 
 // withoutAPIOrInboxes returns a copy of c without access to replies and API calls, which streams don't ordinarily store.
 func (c client) withoutAPIOrInboxes() client {
-	return c.withDenied("$JS.>", "$SRV.>", "_INBOX.>", bus.ShareReplies)
+	return c.withDenied("$JS.>", "$SRV.>", "_INBOX.>", protocol.ShareReplies)
 }
 
 // inboxPrefix returns an inbox prefix that the client can use, or "" if it has none. It prefers the client's own.
@@ -200,7 +201,7 @@ func (c client) canOverhearReplies() Verdict {
 	//   - The client can receive the replies to another account, which may fetch from a shared consumer.
 	//
 	// Verdicts are ordered No < Possibly < Yes, so max picks the best of the three, and min caps that at Possibly.
-	return min(Possibly, max(c.withDenied(c.ownInbox).canReceive("_INBOX.>"), c.canReceive(anyToken+replySuffix), c.canReceive(bus.ShareReplies)))
+	return min(Possibly, max(c.withDenied(c.ownInbox).canReceive("_INBOX.>"), c.canReceive(anyToken+replySuffix), c.canReceive(protocol.ShareReplies)))
 }
 
 // canRespond reports whether the client can publish to a subject just because a request has it as its reply subject.

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // This file lists the subjects on which nats-server 2.15 returns or removes stored messages. Its other JetStream
@@ -75,7 +75,7 @@ func (c client) canSetUpCapturingStream() Verdict {
 // canPerformAtSite reports whether the client may request any of the operations on any stream of a site.
 func (c client) canPerformAtSite(operations ...operation) Verdict {
 	// These subjects match siteAPIPrefix too, but belong to the cluster.
-	c = c.withDenied("$JS."+bus.HubDomain+".>", apiPrefix+">", "$JS.ACK.>", "$JS.FC.>")
+	c = c.withDenied("$JS."+protocol.HubDomain+".>", apiPrefix+">", "$JS.ACK.>", "$JS.FC.>")
 	return c.canPublish(withPrefix(siteAPIPrefix, endpointsOf(wildcardName, operations...))...)
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/internal/control/record"
 )
 
 // maxEndRounds limits how often End looks again for secrets that were created with a key while it was being ended.
@@ -41,7 +42,7 @@ func End(ctx context.Context, c Cluster, user string, o EndOptions) (result EndR
 			known = result.After.Undecided
 		}
 		switch {
-		case bus.CountSecrets(known) == 0:
+		case record.CountSecrets(known) == 0:
 			return result, nil
 		case err != nil:
 			return result, err

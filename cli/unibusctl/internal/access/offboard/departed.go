@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/access/consequence"
 	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/internal/control/record"
 )
 
 // UserSource reads users, and the credentials that they have created or seen.
@@ -46,7 +47,7 @@ func FindDeparted(ctx context.Context, source UserSource, user string, now time.
 			return nil, err
 		}
 		if user != "" || len(consequence.Describe(bus.Consequences{Left: left})) > 0 {
-			departed = append(departed, bus.DepartedUser{User: u, Left: left, Undecided: bus.SecretsIn(left)})
+			departed = append(departed, bus.DepartedUser{User: u, Left: left, Undecided: record.SecretsIn(left)})
 		}
 	}
 
@@ -85,7 +86,7 @@ func UndecidedAfter(c bus.Change) bus.Credentials {
 	case c.KnownSecrets != nil:
 		return *c.KnownSecrets
 	case c.Consequences != nil && c.Kept == nil: // from a node that hasn't been upgraded yet
-		return bus.SecretsIn(c.Consequences.Left)
+		return record.SecretsIn(c.Consequences.Left)
 	}
 	return bus.Credentials{}
 }

@@ -158,7 +158,7 @@ func (f *permissionFlagSet) readOnlyPermissions(extra bus.AccountRights) (*bus.A
 func (f *permissionFlagSet) grantChange() (bus.GrantChange, error) {
 	permissions, err := f.permissions()
 	if err == nil && f.full {
-		return bus.GrantExactly(*permissions), nil
+		return record.GrantExactly(*permissions), nil
 	}
 	return record.ChangeRights(permissions, f.readOnly || f.subscribeOnly), err
 }

@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/access/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
@@ -86,12 +87,12 @@ func readStreamStatistics(ctx context.Context, b cmdutil.Backend, account bus.Ap
 	}
 
 	for {
-		page, err := api.AppStreams(ctx, bus.AppFiguresQuery{Account: account, Offset: len(statistics), Limit: bus.MaxAppFigures})
+		page, err := api.AppStreams(ctx, bus.AppFiguresQuery{Account: account, Offset: len(statistics), Limit: protocol.MaxAppFigures})
 		if err != nil { // answers that depend on the missing streams remain "possibly"
 			return statistics
 		}
 		statistics = append(statistics, page.Streams...)
-		if len(page.Streams) < bus.MaxAppFigures {
+		if len(page.Streams) < protocol.MaxAppFigures {
 			return statistics
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/access/offboard"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/internal/control/record"
 )
 
 // appliedSecrets deals with the secrets known to the users that an access file revokes, or that --prune suspends.
@@ -19,7 +20,7 @@ type appliedSecrets struct {
 
 // note takes note of the result of one step.
 func (s *appliedSecrets) note(c bus.Change) {
-	if c.Consequences != nil && c.Consequences.LosesAccess && bus.CountSecrets(offboard.UndecidedAfter(c)) > 0 {
+	if c.Consequences != nil && c.Consequences.LosesAccess && record.CountSecrets(offboard.UndecidedAfter(c)) > 0 {
 		s.hasUndecided = true
 	}
 }

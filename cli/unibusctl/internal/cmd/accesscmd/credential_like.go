@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/internal/control/record"
 )
 
 // This file has credential create --like. A user has only one key, so an application that changes its key without an outage
@@ -88,7 +89,7 @@ func (m *machineAccess) copyRooms(ctx context.Context, a *cmdutil.App, b cmdutil
 
 // copyOfGrant returns the request that gives another user the grant g.
 func copyOfGrant(g bus.GrantInfo) bus.GrantChange {
-	change := bus.GrantExactly(g.WithSharedAccessNamed())
+	change := record.GrantExactly(g.WithSharedAccessNamed())
 	change.Expires = g.ExpiresAt != nil
 	change.ExpiresAt = g.ExpiresAt
 	change.Default = g.Default

@@ -19,6 +19,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/wording"
 )
 
@@ -294,7 +295,7 @@ func issuerFields(issuer bus.IssuerInfo) cmdutil.FieldList {
 	fields.Add("issuer", issuer.Name)
 	fields.Add("url", issuer.URL)
 	fields.Add("keys", describeIssuerKeys(issuer))
-	fields.Add("key IDs", strings.Join(bus.IssuerKeyIDs(issuer.Keys), " "))
+	fields.Add("key IDs", strings.Join(record.IssuerKeyIDs(issuer.Keys), " "))
 	if issuer.CA != "" {
 		fields.Add("CA", "its own")
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
@@ -17,8 +18,8 @@ func (o tokenCreateOptions) checkLeafUsage() error {
 		return clierr.Usagef("--mqtt requires --leaf")
 	case o.user == "":
 		return clierr.Usagef("--leaf needs a username for the leaf node: token create MACHINE --leaf")
-	case o.user == bus.HubDomain:
-		return clierr.Usagef("a leaf node cannot be called %s, because that name is the cluster's JetStream domain", bus.HubDomain)
+	case o.user == protocol.HubDomain:
+		return clierr.Usagef("a leaf node cannot be called %s, because that name is the cluster's JetStream domain", protocol.HubDomain)
 	case o.machine.change.Rights != nil && o.machine.change.Rights.Mode != bus.AccountFull:
 		return clierr.Usagef("nats-server can't enforce limited rights on a leaf node. To restrict a less trusted leaf node, give it an " +
 			"account of its own")

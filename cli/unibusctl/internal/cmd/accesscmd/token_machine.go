@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/tick"
 )
 
@@ -102,8 +103,8 @@ func (m *machineAccess) checkSamePermissions(a *cmdutil.App, existing bus.UserDe
 	}
 
 	// The flags give the existing user nothing, so they needn't name everything that they describe.
-	described := bus.GrantExactly(*m.change.Rights).WithDefaults(m.accounts[0], existing.Grants...).Rights
-	previews, err := previewFirstGrants(a, m.username, m.accounts, bus.GrantExactly(described.WithSharedAccessNamed()))
+	described := record.GrantExactly(*m.change.Rights).WithDefaults(m.accounts[0], existing.Grants...).Rights
+	previews, err := previewFirstGrants(a, m.username, m.accounts, record.GrantExactly(described.WithSharedAccessNamed()))
 	if err != nil {
 		return err
 	}

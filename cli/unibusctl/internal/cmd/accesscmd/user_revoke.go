@@ -13,6 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/control/record"
 )
 
 type userRevokeOptions struct {
@@ -74,7 +75,7 @@ func runUserRevoke(ctx context.Context, a *cmdutil.App, o userRevokeOptions) err
 		question = fmt.Sprintf("revoke %s permanently, and end the secrets that they know?", o.user)
 	}
 	previewBeforePrompt(ctx, a, o.user, consequence.Revoke, func(c *bus.Consequences) {
-		if o.secrets == cmdutil.EndSecrets && bus.CountSecrets(c.Left) > 0 {
+		if o.secrets == cmdutil.EndSecrets && record.CountSecrets(c.Left) > 0 {
 			cmdutil.PrintSecretsInUse(ctx, a, c.Left)
 			omitSecrets(c)
 		}
@@ -91,8 +92,8 @@ func runUserRevoke(ctx context.Context, a *cmdutil.App, o userRevokeOptions) err
 
 		// Left also has the secrets that were kept, but lacks any that the user created during the revocation.
 		undecided = offboard.UndecidedAfter(change)
-		mustEndLeft := o.secrets == cmdutil.EndSecrets && change.Consequences != nil && bus.CountSecrets(change.Consequences.Left) > 0
-		if mustEndLeft || (o.secrets != "" && bus.CountSecrets(undecided) > 0) {
+		mustEndLeft := o.secrets == cmdutil.EndSecrets && change.Consequences != nil && record.CountSecrets(change.Consequences.Left) > 0
+		if mustEndLeft || (o.secrets != "" && record.CountSecrets(undecided) > 0) {
 			// Each secret gets a timeout of its own, so don't pass changeCtx.
 			decided, secretsErr = cmdutil.DecideSecrets(ctx, a, b, o.user, o.secrets, cmdutil.AllSecrets)
 			change = withDecision(change, decided, secretsErr)
@@ -101,7 +102,7 @@ func runUserRevoke(ctx context.Context, a *cmdutil.App, o userRevokeOptions) err
 	})
 	cmdutil.PrintSecretChanges(a, decided.Changes)
 
-	if o.secrets == "" && bus.CountSecrets(undecided) > 0 {
+	if o.secrets == "" && record.CountSecrets(undecided) > 0 {
 		secretsErr = askAboutSecrets(ctx, a, o.user, undecided)
 	}
 	return cmdutil.FirstByExitCode(revokeErr, secretsErr)

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/control/record"
 )
 
 // userSecretsCommand returns the "user secrets" command.
@@ -84,13 +85,13 @@ func runUserSecrets(ctx context.Context, a *cmdutil.App, user string) error {
 
 	left := departed[0].Left
 	cmdutil.PrintNotes(a, bus.Consequences{Left: left})
-	if bus.CountSecrets(left) == 0 {
+	if record.CountSecrets(left) == 0 {
 		a.Infof("unibus knows of no working secret that %s created or saw.", user)
 		return nil
 	}
 	cmdutil.PrintSecretsInUse(ctx, a, left)
 	a.Infof("To end them now: %s", bus.Command("unibusctl user secrets %s --end", user))
-	if bus.CountSecrets(departed[0].Undecided) > 0 {
+	if record.CountSecrets(departed[0].Undecided) > 0 {
 		a.Infof("To accept that %s can still use them: %s", user, bus.Command("unibusctl user secrets %s --keep", user))
 	}
 	return nil
@@ -102,7 +103,7 @@ func runEndSecrets(ctx context.Context, a *cmdutil.App, user string) error {
 	if err != nil {
 		return err
 	}
-	if bus.CountSecrets(departed[0].Left) == 0 {
+	if record.CountSecrets(departed[0].Left) == 0 {
 		return a.PrintResult(map[string]any{"departed": departed}, "%s knows no working secret", user)
 	}
 
@@ -135,7 +136,7 @@ func printUserSecrets(a *cmdutil.App, departed []bus.DepartedUser) error {
 			undecided[name] = true
 		}
 
-		secretCount := bus.CountSecrets(d.Left)
+		secretCount := record.CountSecrets(d.Left)
 		for i, name := range nameCredentials(d.Left) {
 			decision := "kept"
 			if undecided[name] {

@@ -8,6 +8,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/bus/wire/wildcard"
 	"unibus.internal/internal/control/natsperm"
 )
@@ -61,14 +62,14 @@ func WarnAboutShares(a *App, shares []bus.AppShareInfo, grants []bus.GrantInfo) 
 			if isResponderUnableToReply(grant.AccountAccess, share.AppShare) {
 				a.Infof("WARNING: user %s receives the requests of account %s on subject %s, but cannot reply. To reply to another account, "+
 					"the user needs permission to publish to %s. See unibusctl help sharing",
-					grant.Handle, share.To, share.Subject, bus.ShareReplies)
+					grant.Handle, share.To, share.Subject, protocol.ShareReplies)
 			}
 		}
 	}
 }
 
 // isResponderUnableToReply detects a common mistake in the grant of a user who serves a NATS service that is shared
-// with another account. Requests from that account have reply subjects under "_R_." (bus.ShareReplies) instead of
+// with another account. Requests from that account have reply subjects under "_R_." (protocol.ShareReplies) instead of
 // "_INBOX.". If the grant doesn't allow publishing there, the requester gets only a timeout.
 //
 // It returns true if grant has that flaw, and appears to be meant for a responder of share.
@@ -84,7 +85,7 @@ func isResponderUnableToReply(grant bus.AccountAccess, share bus.AppShare) bool 
 	}
 
 	// All is well if the grant has allow_responses, or allows a sample reply subject, "_R_.server.request".
-	if !permissions.Responses.IsZero() || mayPublish(strings.Replace(bus.ShareReplies, ">", "server.request", 1)) {
+	if !permissions.Responses.IsZero() || mayPublish(strings.Replace(protocol.ShareReplies, ">", "server.request", 1)) {
 		return false
 	}
 

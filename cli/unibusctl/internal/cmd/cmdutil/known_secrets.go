@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/access/offboard"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/dialog"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/wording"
 )
 
@@ -114,7 +115,7 @@ func SettleDeparted(ctx context.Context, a *App, b Backend, decision string, isR
 	var names []string
 	var errs []error
 	for _, d := range departed {
-		if bus.CountSecrets(d.Undecided) == 0 || !isRemoved(d.User) {
+		if record.CountSecrets(d.Undecided) == 0 || !isRemoved(d.User) {
 			continue
 		}
 		names = append(names, string(d.User.Handle))
@@ -161,7 +162,7 @@ func PrintSecretsInUse(ctx context.Context, a *App, known bus.Credentials) {
 		return b.Connections(ctx, bus.ConnectionQuery{})
 	})
 
-	a.Infof("Ending %s would:", wording.Pluralize(bus.CountSecrets(known), "secret"))
+	a.Infof("Ending %s would:", wording.Pluralize(record.CountSecrets(known), "secret"))
 	for _, secret := range offboard.ListSecrets(known) {
 		if !secret.IsLogin() || err != nil {
 			a.Infof("- %s", secret.Action)

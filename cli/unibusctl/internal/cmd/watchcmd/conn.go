@@ -11,6 +11,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -74,7 +75,7 @@ func runConnList(ctx context.Context, a *cmdutil.App, q bus.ConnectionQuery) err
 		list, err := b.Connections(ctx, q)
 		if err == nil { // the audit query only adds warnings, so its error is ignored
 			limitEvents, _, _ = b.Audit(ctx,
-				bus.AuditQuery{Action: bus.AuditConnectionLimit, User: q.User, Since: a.Now().Add(-bus.AuditConnectionLimitInterval)})
+				bus.AuditQuery{Action: bus.AuditConnectionLimit, User: q.User, Since: a.Now().Add(-protocol.AuditConnectionLimitInterval)})
 		}
 		return list, err
 	})

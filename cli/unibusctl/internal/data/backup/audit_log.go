@@ -9,7 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/rescue"
@@ -163,7 +163,7 @@ func verifyLog(ctx context.Context, nc *nats.Conn, report *Report, logf func(for
 		return nil
 	}
 
-	defer longwork.Allow(ctx, 5*bus.AuditVerifyTimeout)() // one machine does the work of three nodes
+	defer longwork.Allow(ctx, 5*protocol.AuditVerifyTimeout)() // one machine does the work of three nodes
 	result, err := audit.Verify(ctx, nc, nil /* any signer */)
 	if err != nil {
 		return fmt.Errorf("cannot verify the restored audit log: %w", err)

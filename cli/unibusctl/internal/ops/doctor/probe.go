@@ -102,7 +102,7 @@ func (c *checker) checkRecords(live *admin.Live) {
 // checkConnectionLimits reports users who exceed their connection limit, so that their clients evict each other. It finds them
 // in the audit log, where the auth services record such evictions.
 func (c *checker) checkConnectionLimits(ctx context.Context, live *admin.Live) {
-	records, _, err := live.Audit(ctx, bus.AuditQuery{Action: bus.AuditConnectionLimit, Since: c.Now().Add(-bus.AuditConnectionLimitInterval)})
+	records, _, err := live.Audit(ctx, bus.AuditQuery{Action: bus.AuditConnectionLimit, Since: c.Now().Add(-protocol.AuditConnectionLimitInterval)})
 	if err != nil {
 		c.addError(diag.Unknown, "cluster", "connections", "unibusctl audit list --action "+bus.AuditConnectionLimit, err)
 		return

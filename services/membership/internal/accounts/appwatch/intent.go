@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // metadata holds the only keys that are decoded from a stream's or consumer's metadata. Their text is never passed on.
@@ -29,7 +30,7 @@ func (m metadata) intent() (intent bus.AppIntent) {
 	case "intended":
 		intent.LossesIntended = true
 	default:
-		intent.InvalidMetadata = bus.AppLossesKey
+		intent.InvalidMetadata = protocol.AppLossesKey
 	}
 
 	// MaxRest is how long messages may wait for the application, such as "15m".
@@ -38,7 +39,7 @@ func (m metadata) intent() (intent bus.AppIntent) {
 	}
 	maxRest, err := bus.ParseDuration(m.MaxRest)
 	if err != nil {
-		intent.InvalidMetadata = bus.AppMaxRestKey
+		intent.InvalidMetadata = protocol.AppMaxRestKey
 	}
 	intent.MaxRestSeconds = int64(maxRest / time.Second)
 	return intent

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 const defaultLimit = 100
@@ -79,7 +80,7 @@ func matchesQuery(q bus.AppFiguresQuery, stream, name string) bool {
 
 // isOnPage reports whether the result at index falls within q's offset and limit.
 func isOnPage(q bus.AppFiguresQuery, index int) bool {
-	return index >= q.Offset && index-q.Offset < min(cmp.Or(q.Limit, defaultLimit), bus.MaxAppFigures)
+	return index >= q.Offset && index-q.Offset < min(cmp.Or(q.Limit, defaultLimit), protocol.MaxAppFigures)
 }
 
 // Streams returns one page of the streams that match q, from the accounts that the caller may see (v). For graphs, it

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // verdicts is all that the watchers have ever said about one trial.
@@ -105,7 +106,7 @@ func runOracle(t *testing.T, seed uint64, speed time.Duration) (isJudged bool) {
 // checkFullDisk has the server of n3 go on without JetStream, as it does when its disk is full. The streams that only it has must be
 // reported, also when their last reading is old.
 func (tr *trio) checkFullDisk(stopJetStream func(node string)) {
-	before, _ := tr.watchers["n2"].Streams(bus.AppFiguresQuery{Limit: bus.MaxAppFigures}, all)
+	before, _ := tr.watchers["n2"].Streams(bus.AppFiguresQuery{Limit: protocol.MaxAppFigures}, all)
 	lost := slices.DeleteFunc(before.Streams, func(s bus.AppStreamInfo) bool { return s.Replicas > 1 || s.Leader != "n3" })
 	if len(lost) == 0 {
 		tr.t.Fatal("n3 has no stream of its own")
@@ -148,7 +149,7 @@ func collectVerdicts(w *Watcher, found map[string]*verdicts) {
 			found[item.Stream].said[string(item.Kind)] = true
 		}
 	}
-	list, _ := w.Consumers(bus.AppFiguresQuery{Limit: bus.MaxAppFigures}, all)
+	list, _ := w.Consumers(bus.AppFiguresQuery{Limit: protocol.MaxAppFigures}, all)
 	for _, c := range list.Consumers {
 		v := found[c.Stream]
 		if !c.StalledSince.IsZero() {

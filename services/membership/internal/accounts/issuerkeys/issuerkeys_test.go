@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 )
 
 // However many unknown keys arrive and whatever the issuer does, it is asked at most once a minute, and at least once an hour.
@@ -74,7 +75,7 @@ func TestFetchKeys(t *testing.T) {
 			fmt.Fprintf(w, `{"issuer":%q,"jwks_uri":%q}`, issuer.URL+c.suffix, c.keys)
 		})
 		keys, err := fetchKeys(t.Context(), issuer)
-		if got := fmt.Sprint(bus.IssuerKeyIDs(keys), err); !strings.Contains(got, c.want) || strings.Contains(got, "internal words") {
+		if got := fmt.Sprint(record.IssuerKeyIDs(keys), err); !strings.Contains(got, c.want) || strings.Contains(got, "internal words") {
 			t.Errorf("%s: %s, want %s", name, got, c.want)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 )
 
 const (
@@ -81,7 +82,7 @@ func storeKeys(ctx context.Context, actor *admin.Live, fetched change.FetchedKey
 		return bus.Change{}, nil
 	}
 
-	entry := bus.AuditEntry{Detail: fmt.Sprintf("issuer %s, keys %s", fetched.Issuer.Name, strings.Join(bus.IssuerKeyIDs(fetched.Keys), " "))}
+	entry := bus.AuditEntry{Detail: fmt.Sprintf("issuer %s, keys %s", fetched.Issuer.Name, strings.Join(record.IssuerKeyIDs(fetched.Keys), " "))}
 	result, err := actor.Change(ctx, keysAction, entry, func() (change.Result, error) { return actor.Store.StoreFetchedKeys(ctx, fetched) })
 	if err != nil {
 		return result, fmt.Errorf("the new keys cannot be stored: %w", err)

@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/apibody"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/record"
 )
 
@@ -89,7 +90,7 @@ var scalarSchemas = map[reflect.Type]Schema{
 		bus.AuditConnect, bus.AuditNode),
 	reflect.TypeFor[bus.Code](): Enum("", bus.Invalid, bus.Unauthenticated, bus.Forbidden,
 		bus.NotFound, bus.Conflict, bus.Unavailable, bus.Internal),
-	reflect.TypeFor[bus.BlobName]():   stringSchema(bus.BlobNamePattern, "A file name."),
+	reflect.TypeFor[bus.BlobName]():   stringSchema(protocol.BlobNamePattern, "A file name."),
 	reflect.TypeFor[WildcardETag]():   stringSchema(`^\*$`, ""),
 	reflect.TypeFor[BlobTag]():        stringSchema(`^"[0-9a-f]{64}"$`, ""),
 	reflect.TypeFor[RevisionTag]():    stringSchema(`^("[1-9][0-9]{0,17}"|\*)$`, "The ETag that you last read. The request fails if the record has changed since."),
@@ -106,7 +107,7 @@ var scalarSchemas = map[reflect.Type]Schema{
 	reflect.TypeFor[NodeName]():            stringSchema(`^[a-z][a-z0-9-]{0,31}$`, "A node's name, such as n1."),
 	reflect.TypeFor[AuditActionPattern]():  stringSchema(`^[a-z][a-z._-]{0,62}\*?$`, "An audit log action, such as user.add."),
 	reflect.TypeFor[AuditActor]():          stringSchema(`^([a-z][a-z0-9_-]{0,31}|[0-9a-f]{64}|U[A-Z2-7]{55})$`, ""),
-	reflect.TypeFor[AuditResult]():         Enum("", bus.AuditResults()...),
+	reflect.TypeFor[AuditResult]():         Enum("", protocol.AuditResults()...),
 	reflect.TypeFor[apibody.InviteToken](): stringSchema(`^[A-Za-z0-9_-]{1,256}$`, ""),
 	reflect.TypeFor[time.Time]():           {Type: "string", Format: "date-time"},
 	reflect.TypeFor[apibody.PatchTime]():   {Type: []string{"string", "null"}, Format: "date-time", nullable: true},

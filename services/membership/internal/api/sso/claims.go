@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 )
 
 // claimSet holds the claims of an ID token or of a userinfo response.
@@ -36,9 +37,9 @@ func findClaim(claims claimSet, name string) (value json.RawMessage, ok bool) {
 }
 
 // parseGroups returns the groups in a claim, which is a list, a single string, or an object with a key for each group.
-// An empty claim name selects the default, bus.SSOClaim. It returns nil if the claim is absent or has another form.
+// An empty claim name selects the default, protocol.SSOClaim. It returns nil if the claim is absent or has another form.
 func parseGroups(claims claimSet, claim string) []string {
-	raw, _ := findClaim(claims, cmp.Or(claim, bus.SSOClaim))
+	raw, _ := findClaim(claims, cmp.Or(claim, protocol.SSOClaim))
 	if raw == nil {
 		return nil
 	}
@@ -78,7 +79,7 @@ func parseGroups(claims claimSet, claim string) []string {
 // Either the claim has an unexpected type, or the groups did not fit in the token (distributed claims, or Entra ID's
 // hasgroups).
 func groupsUnreadable(claims claimSet, claim string) bool {
-	claim = cmp.Or(claim, bus.SSOClaim)
+	claim = cmp.Or(claim, protocol.SSOClaim)
 	if parseGroups(claims, claim) != nil {
 		return false
 	}
@@ -95,7 +96,7 @@ func groupsUnreadable(claims claimSet, claim string) bool {
 	// The claim gave no groups. That is a problem if it is present anyway, or its path leads through something that
 	// isn't an object.
 	raw, isPathValid := findClaim(claims, claim)
-	hasTooManyGroups := claim == bus.SSOClaim && claims["hasgroups"] != nil
+	hasTooManyGroups := claim == protocol.SSOClaim && claims["hasgroups"] != nil
 	return raw != nil || !isPathValid || hasTooManyGroups
 }
 

@@ -22,6 +22,7 @@ import (
 	"github.com/coreos/go-oidc/v3/oidc"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 )
 
@@ -147,7 +148,7 @@ func (v *Verifier) VerifyToken(
 		if signedIn, err = v.verifyChallenge(in.Challenge); err != nil {
 			return none, err
 		}
-		nonce = bus.SSONonce(key, in.Challenge)
+		nonce = protocol.SSONonce(key, in.Challenge)
 	}
 	contents, err := v.readToken(ctx, settings.SSOSettings, revision, in, nonce)
 	if err != nil {

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/record"
 )
 
@@ -152,7 +153,7 @@ func TestVerifyIDToken(t *testing.T) {
 			header := map[string]any{"alg": "RS256", "kid": "one"}
 			claims := map[string]any{
 				"iss": c.URL, "aud": "unibus", "sub": "8f3a", "iat": now.Unix(), "exp": now.Add(5 * time.Minute).Unix(),
-				"nonce": bus.SSONonce(ann, challenge), "groups": []string{"oncall"}, "preferred_username": "Ann.Berg",
+				"nonce": protocol.SSONonce(ann, challenge), "groups": []string{"oncall"}, "preferred_username": "Ann.Berg",
 			}
 			maps.Copy(header, x.header)
 			maps.Copy(claims, x.claims)

@@ -10,12 +10,13 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 )
 
 // AttentionItems returns an item for each user without access who knows an undecided secret.
 func AttentionItems(state access.State) (items []bus.AttentionItem) {
 	for _, d := range change.DepartedUsers(state) {
-		count := bus.CountSecrets(d.Undecided)
+		count := record.CountSecrets(d.Undecided)
 		if count == 0 {
 			continue
 		}

@@ -40,7 +40,7 @@ func (f *Forecaster) measureLimits(ctx context.Context) (out []bus.Limit) {
 	if reserved, capacity := f.cfg.Rooms.Space(ctx); capacity > 0 {
 		out = append(out, bus.Limit{ // non-admins may use only part of the space
 			Name: limitRooms, What: "the space for durable rooms and files", Used: reserved,
-			Limit: int64(bus.MemberStorageFraction * float64(capacity)),
+			Limit: int64(record.MemberStorageFraction * float64(capacity)),
 			Next:  "unibusctl room list",
 		})
 	}
@@ -60,7 +60,7 @@ func (f *Forecaster) measureLimits(ctx context.Context) (out []bus.Limit) {
 		}[strings.TrimPrefix(health.Stream, "KV_")]
 		if description != "" && health.LimitBytes > 0 { // skip the streams that aren't listed above
 			out = append(out, bus.Limit{
-				Name: limitRecords + " " + health.Stream, What: description, Used: int64(health.Bytes), Limit: int64(bus.MemberStorageFraction * float64(health.LimitBytes)),
+				Name: limitRecords + " " + health.Stream, What: description, Used: int64(health.Bytes), Limit: int64(record.MemberStorageFraction * float64(health.LimitBytes)),
 				Next: fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes SIZE", health.Stream),
 			})
 		}
