@@ -67,7 +67,7 @@ run_case() {
 }
 
 # expect WHAT COMMAND...
-expect() { "${@:2}" || fail "$case_name: expected $1: $(<"$work/said")"; }
+expect() { "${@:2}" >/dev/null || fail "$case_name: expected $1: $(<"$work/said")"; }
 
 has_no_fatal_file() { as_root "$1" '! grep -q remote_syslog /etc/unibus/nats/conf.d/common.conf'; }
 
