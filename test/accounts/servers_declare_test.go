@@ -173,7 +173,7 @@ func TestRolloutChecksBeforeItReloads(t *testing.T) {
 
 	wantRejected("with a critical finding", "max_connections: 20", 1, "would not work")
 	w.Kill(3, cluster.Authcallout)
-	wantRejected("while n3 was not ready", "max_connections: 9000", 3, "n3 is not ready")
+	wantRejected("while n3 was not ready", "max_connections: 9000", 3, "the cluster has not become healthy in time")
 }
 
 // config check refuses a configuration without an account that has streams. If it reaches a server all the same, the other nodes
