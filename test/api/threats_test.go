@@ -18,6 +18,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -590,7 +591,8 @@ func (th *threatWorld) testRevokedCallersAreRejected(t *testing.T) {
 			for _, r := range routes {
 				all.Go(func() {
 					resp, err := th.API(i, p).Send(t.Context(), team.Request{Method: r.method, Path: r.path})
-					if errors.Is(err, io.EOF) { // the node has just closed a connection that was idle
+					// The node may just have closed a connection that was idle.
+					if errors.Is(err, io.EOF) || errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) {
 						resp, err = th.API(i, p).Send(t.Context(), team.Request{Method: r.method, Path: r.path})
 					}
 					if err != nil || resp.Status != want {
