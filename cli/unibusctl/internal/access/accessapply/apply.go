@@ -242,7 +242,7 @@ func (a *applier) preview(ctx context.Context, request bus.PlanRequest) (bus.Pla
 	defer cancel()
 
 	preview, err := a.cluster.PreviewPlan(ctx, request)
-	if reason, _ := bus.ReasonOf(err); reason == bus.ReasonNoRoute {
+	if clierr.IsUnknownRoute(err) {
 		return preview, bus.E(bus.Conflict, "apply can't check what the file would change, because the nodes run an older release").
 			WithHint("upgrade at least one node, or add --direct")
 	}
