@@ -636,12 +636,14 @@ func (th *threatWorld) testRequestSmugglingFails(t *testing.T) {
 	}); err != nil || r.Status != 200 || !bytes.Equal(r.Body, plain.Body) {
 		t.Errorf("with lies beside it: %v %v\nwithout: %s", r, err, plain)
 	}
-	if r, err := alice.Send(t.Context(), team.Request{Method: "GET", Path: "/v1/users", Header: lies}); err != nil || r.Status != 403 {
+	// A node records only 20 rejections of one key at a time, and the other subtests use up Alice's.
+	liar := th.API(1, th.RegisterViaAPI(t, "liar", bus.Member))
+	if r, err := liar.Send(t.Context(), team.Request{Method: "GET", Path: "/v1/users", Header: lies}); err != nil || r.Status != 403 {
 		t.Errorf("the list of users: %v %v", r, err)
 	}
 	cluster.WaitFor(t, 10*time.Second, "the refusal on record", func() error {
 		var page struct{ Records []bus.AuditRecord }
-		th.API(1, th.Admin).Want(t, 200, "GET", "/v1/audit?kind=denial&actor=alice&action=user.list&limit=500", nil).Decode(t, &page)
+		th.API(1, th.Admin).Want(t, 200, "GET", "/v1/audit?kind=denial&actor=liar&action=user.list&newest=true", nil).Decode(t, &page)
 		if len(page.Records) == 0 {
 			return fmt.Errorf("none")
 		}
