@@ -47,6 +47,9 @@ type UserDetail struct {
 	Grants []GrantInfo `json:"grants,omitempty" doc:"The user's access to application accounts. Only shown to admins, auditors and the user concerned."`
 
 	GroupLimits []GroupLimit `json:"group_limits,omitempty" doc:"Restrictions that admins have placed on the access that the user gets from single sign-on groups."`
+
+	ViewedAccounts []AppAccount `json:"viewed_app_accounts,omitempty" doc:"The application accounts whose users, connections and rejected logins you may see, because you have full or read-only access to them. Only returned by GET /v1/me."`
+	OwnedAccounts  []AppAccount `json:"owned_app_accounts,omitempty" doc:"The application accounts that you own. Only returned by GET /v1/me."`
 }
 
 // RoomInvitation is a room into which somebody has invited a user.

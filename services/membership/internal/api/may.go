@@ -69,7 +69,7 @@ type principal struct {
 	role bus.Role
 }
 
-// target describes the user and room that an action applies to, for authorization.
+// target describes the user, room and application account that an action applies to, for authorization.
 type target struct {
 	user          bus.UserKey  // the affected user; zero: none, or an unknown one
 	room          bus.RoomID   // the affected room
@@ -84,6 +84,9 @@ type target struct {
 	topicLimits       *bus.TopicPermissions
 	honorsTopicLimits bool
 	readFilters       []string
+
+	account  bus.AppAccount // the application account to which the request is confined, if any
+	standing standing       // the caller's standing in that account
 
 	statsForbidden bool // the request names an application account whose statistics the caller may not see
 }
@@ -126,6 +129,9 @@ func (t target) checkRoomStatus(act action) error {
 // everybody.
 func checkPermission(who principal, act action, t target) error {
 	if who.role == bus.Auditor && isAllowedForAuditors(act) {
+		return nil
+	}
+	if t.isAllowedByStanding(act) {
 		return nil
 	}
 

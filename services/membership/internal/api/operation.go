@@ -325,6 +325,9 @@ func (a *api) reauthorize(state access.State, c *caller, act action, in any) (*c
 	if err := checkPermission(updated.principal(), act, t); err != nil {
 		return &updated, err
 	}
+	if err := updated.checkStandingKept(c, act); err != nil {
+		return &updated, err
+	}
 	return &updated, t.checkRoomStatus(act)
 }
 

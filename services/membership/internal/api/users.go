@@ -81,6 +81,8 @@ func (a *api) getMe(_ context.Context, c *caller, _ *emptyRequest) (userAnswer, 
 	detail, err := access.UserDetail(c.state, c.key)
 	detail.UserInfo = c.visibleUser(detail.UserInfo)
 	detail.Rooms = c.visibleGrants(detail.Rooms)
+	detail.ViewedAccounts = c.accountsWith(viewer)
+	detail.OwnedAccounts = c.accountsWith(owner)
 	return userAnswer{detail}, err
 }
 
