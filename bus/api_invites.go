@@ -39,6 +39,7 @@ type InviteInfo struct {
 
 	Accounts       []AccountAccess `json:"app_accounts,omitempty" doc:"The application accounts that each user who joins is given access to."`
 	DefaultAccount AppAccount      `json:"default_app_account,omitempty" doc:"The account that the new user connects to when they log in with only their nkey."` // see User.DefaultAccount
+	Home           AppAccount      `json:"home,omitempty" doc:"If set, the new user is confined to this application account, and its owners manage the invite."`
 
 	IsAuditor bool `json:"auditor,omitempty" doc:"True if the new user becomes an auditor. Auditors can inspect access, but not change it. For compatibility with older clients, the role field shows them as member unless the Unibus-Features request header lists auditor."` // see AuditorFeature
 }

@@ -28,6 +28,8 @@ type UserInfo struct {
 
 	DefaultAccount AppAccount `json:"default_app_account,omitempty" doc:"The account that the user connects to when they log in with only their nkey. Only shown to admins, auditors and the user concerned."` // see User.DefaultAccount; visible only to admins and the user
 
+	Home AppAccount `json:"home,omitempty" doc:"If set, the user is confined to this application account, and its owners manage their access."`
+
 	KeyDisabled bool `json:"key_disabled,omitempty" doc:"True if this service account can't log in with its nkey. It must use a token instead, from unibus or from a trusted platform such as Kubernetes."`
 
 	RoleGroup string `json:"role_group,omitempty" doc:"If the user is an auditor because they belong to a single sign-on group, that group's name."`

@@ -97,6 +97,9 @@ type GrantChange struct {
 	// FollowGroups resets a single sign-on user to whatever their groups grant, now and later, which may be nothing. It
 	// removes their individual grant, their limits and any revocation. It can't be combined with other fields.
 	FollowGroups bool `json:"follow_groups,omitempty" doc:"Set to true to give a single sign-on user whatever their groups grant."`
+
+	// Delegate hands the grant over to the account's owners. Without it, an admin who changes a delegated grant takes it back.
+	Delegate bool `json:"delegate,omitempty" doc:"Set to true to let the account's owners control this grant. Only an admin can set this. An admin's change without it takes the grant back, unless the account is the user's home."`
 }
 
 // Validate checks the permissions, the connection limit and the expiry, which must be after now. FollowGroups must not
@@ -154,6 +157,11 @@ type GrantInfo struct {
 	Ended bool `json:"ended,omitempty" doc:"Set if the user's access to the account was revoked or has expired."`
 
 	Revoked bool `json:"revoked,omitempty" doc:"Set, along with ended, if the access was revoked rather than having expired."`
+
+	Delegated  bool       `json:"delegated,omitempty" doc:"True if the account's owners control this grant. Otherwise they can only restrict or revoke it."`
+	OwnerSince *time.Time `json:"owner_since,omitempty" doc:"If the user is an owner of the account, when they became one."`
+	Home       bool       `json:"home,omitempty" doc:"True if this account is the user's home. They can't use any other account, or rooms."`
+	Machine    bool       `json:"machine,omitempty" doc:"True if the user is a machine user (a host or application)."`
 }
 
 // NextGrant is what a user has in an application account when their present grant has expired.

@@ -73,6 +73,9 @@ type AccountRights struct {
 	// Inbox is the prefix that the user's applications must give their inboxes, or empty for the default. See
 	// [PrivateInbox].
 	Inbox string `json:"private_inbox,omitempty" doc:"Restricts the user to a private inbox prefix, _INBOX.{handle}, where {handle} is their username. They can't subscribe to other inboxes. This is the default for a new grant with presets, unless subscribe allows _INBOX.>."`
+
+	// Owner needs the mode [AccountFull]. It changes nothing about the user's NATS connections.
+	Owner bool `json:"owner,omitempty" doc:"True if the user is an owner of the account, who can manage its users' access, services and tokens. Only an admin can set this, and mode must be full."`
 }
 
 // IsExtended reports whether r has presets, responses, a private inbox, a queue group or {handle}.
@@ -116,6 +119,8 @@ func (r AccountRights) Validate() error {
 			WithHint("upgrade unibusctl, and export again")
 	case r.Mode != AccountFull && r.Mode != AccountSubscribeOnly && r.Mode != AccountPatterns:
 		return E(Invalid, "invalid permission mode %s: it must be full, subscribe-only or patterns", QuoteInput(string(r.Mode)))
+	case r.Owner && r.Mode != AccountFull:
+		return E(Invalid, "an owner has full access to the account, so ownership can't be combined with other permissions")
 	case r.Mode == AccountPatterns && !hasRules:
 		return E(Invalid, "permission mode \"patterns\" needs at least one pattern")
 	case r.Mode != AccountPatterns && len(r.patterns()) > 0:
@@ -242,14 +247,14 @@ func (r AccountRights) ImpliedSubjects() (publish, subscribe []string) {
 	return publish, subscribe
 }
 
-// Equal reports whether r and other have the same mode, and the same patterns, presets, responses and inbox, in any order.
+// Equal reports whether r and other have the same mode, ownership, patterns, presets, responses and inbox, in any order.
 // An allow list of only ">" equals a missing one that allows everything, and
 // [AccountRights.WithSharedAccessNamed] makes no difference.
 func (r AccountRights) Equal(other AccountRights) bool {
 	r, other = r.WithImplicitAllowAll().withoutSharedAccessNames(), other.WithImplicitAllowAll().withoutSharedAccessNames()
 	hasSamePatterns := r.Publish.equal(other.Publish) && r.Subscribe.equal(other.Subscribe)
 	return r.Mode == other.Mode && hasSamePatterns && areSamePatterns(r.Presets, other.Presets) && r.Responses == other.Responses &&
-		r.Inbox == other.Inbox
+		r.Inbox == other.Inbox && r.Owner == other.Owner
 }
 
 // IgnoringQueueGroups returns p without the queue groups that its patterns may name, as in "orders.> workers". An allow

@@ -17,6 +17,8 @@ const DefaultInboxTerm = "default inbox (can read everybody's replies)"
 // clients must set it.
 func (r AccountRights) String() string {
 	switch {
+	case r.Owner:
+		return OwnerTerm
 	case r.IsSubscribeOnlyWithQueueGroups():
 		return string(AccountSubscribeOnly) + " (with queue groups)"
 	case r.IsSubscribeOnly():
@@ -39,6 +41,8 @@ func (r AccountRights) String() string {
 // access.
 func (r AccountRights) Terms() []string {
 	switch {
+	case r.Owner:
+		return []string{string(r.Mode), OwnerTerm}
 	case r.IsSubscribeOnlyWithQueueGroups():
 		return []string{string(AccountSubscribeOnly), "join queue groups"}
 	case r.IsSubscribeOnly():

@@ -36,8 +36,8 @@ type AuditEntry struct {
 	Revision uint64    `json:"revision,omitempty" doc:"The version number of the record, such as a user or room membership, that the logged action changed."`
 	Detail   string    `json:"detail,omitempty" doc:"A short, human-readable description of the logged action."`
 
-	// Only the entries about a stream have Account and Stream. See also IsAboutAccount.
-	Account AppAccount `json:"app_account,omitempty" doc:"If the logged action affected a stream, the application account that contains it. Other entries mention accounts only in the detail field."`
+	// Earlier releases set Account only in the entries about a stream. See also IsAboutAccount.
+	Account AppAccount `json:"app_account,omitempty" doc:"The application account, if the logged action concerned exactly one. Older releases set it only for actions on streams."`
 	Stream  string     `json:"stream,omitempty"` // chosen by an application, so display it only as text
 }
 

@@ -30,6 +30,11 @@ type UserPatch struct {
 	// DisableKey permanently disables the key of a machine: see User.KeyDisabled. It closes the connections that use the key, and
 	// ends the login tokens that were created with it.
 	DisableKey bool `json:"disable_key,omitempty" doc:"Set to true to permanently disable a machine user's key."`
+
+	// Home hands a machine user with a disabled key over to an account's owners. NoHome releases a user from their home, and
+	// needs the user to be named by their public key.
+	Home   AppAccount `json:"home,omitempty" doc:"Confines a machine user with a disabled key to this application account, and lets its owners manage the user's tokens and workload logins."`
+	NoHome bool       `json:"no_home,omitempty" doc:"Set to true to release the user from their home account. The request must name the user by their public key."`
 }
 
 // Validate checks the patch's quota multiplier (Budget) and expiry.
@@ -40,6 +45,8 @@ func (p UserPatch) Validate(now time.Time) error {
 	switch {
 	case p.Budget != nil && (*p.Budget < 1 || *p.Budget > MaxQuotaMultiplier):
 		return E(Invalid, "the quota multiplier must be 1 to %d", MaxQuotaMultiplier)
+	case p.Home != "" && p.NoHome:
+		return E(Invalid, "can't both set and remove the user's home account")
 	case p.ExpiresAt == nil: // there is no time to check
 		return nil
 	case p.Expires && !p.ExpiresAt.After(now): // the patch would set an expiry in the past
@@ -258,6 +265,10 @@ type NewInvite struct {
 	// Accounts are granted to each user who joins. DefaultAccount is empty or one of them: see User.DefaultAccount.
 	Accounts       []AccountAccess
 	DefaultAccount AppAccount
+
+	// Home confines the new user to this account, which must be the only one in Accounts. An owner's invite always has a
+	// home, even if the request omits it.
+	Home AppAccount
 }
 
 // The limits of invites. DefaultInviteTTL, MinInviteTTL and MaxInviteTTL are times after which

@@ -15,6 +15,7 @@ const (
 	originSSO                    // a key whose access an identity provider renews
 	originHost                   // a key that a reusable invite has enrolled
 	originHook                   // a secret that posts to one room, or reads it
+	originHome                   // a user who is confined to one application account, and managed by its owners
 )
 
 // userAbilities lists what users of one origin can do, and what can be done to them. See the May methods of UserKind.
@@ -39,13 +40,15 @@ func (k UserKind) abilities() userAbilities {
 		return userAbilities{connect: true, joinRooms: true, changeable: true}
 	case originHost: // enrolled with a reusable invite
 		return userAbilities{connect: true, joinRooms: true, changeable: true, reclaimable: true}
+	case originHome:
+		return userAbilities{connect: true, changeable: true}
 	}
 	return userAbilities{}
 }
 
 // UserTraits is the part of a user's record on which their kind depends.
 type UserTraits struct {
-	IsHook, UsesSSO, IsEnrolled, IsMachine bool
+	IsHook, HasHome, UsesSSO, IsEnrolled, IsMachine bool
 
 	Role Role
 }
@@ -57,6 +60,8 @@ func (t UserTraits) Kind() UserKind {
 	switch {
 	case t.IsHook:
 		return UserKind{origin: originHook}
+	case t.HasHome:
+		k.origin = originHome
 	case t.UsesSSO:
 		k.origin = originSSO
 	case t.IsEnrolled && t.Role == Member:
@@ -71,7 +76,7 @@ func (t UserTraits) Kind() UserKind {
 // Kind returns the user's kind. Only admins and the user see whether they use single sign-on.
 func (u UserInfo) Kind() UserKind {
 	return UserTraits{
-		IsHook: u.Hook != "", UsesSSO: u.Account != nil, IsEnrolled: u.Invite != "", IsMachine: u.Machine, Role: u.Role,
+		IsHook: u.Hook != "", HasHome: u.Home != "", UsesSSO: u.Account != nil, IsEnrolled: u.Invite != "", IsMachine: u.Machine, Role: u.Role,
 	}.Kind()
 }
 
@@ -86,6 +91,9 @@ func (k UserKind) IsHook() bool { return k.origin == originHook }
 
 // IsHost reports whether a reusable invite has enrolled the user, who has since neither become an admin nor signed in.
 func (k UserKind) IsHost() bool { return k.origin == originHost }
+
+// HasHome reports whether the user is confined to one application account, whose owners manage them.
+func (k UserKind) HasHome() bool { return k.origin == originHome }
 
 // UsesSSO reports whether an identity provider renews the user's access.
 func (k UserKind) UsesSSO() bool { return k.origin == originSSO }
@@ -105,8 +113,8 @@ func (k UserKind) MayBeChanged() bool { return k.abilities().changeable }
 // MayBeReclaimed reports whether the user's invite, if it says so, lets them expire or lose their handle when they are absent.
 func (k UserKind) MayBeReclaimed() bool { return k.abilities().reclaimable }
 
-// MayBePruned reports whether an access file that omits the user may suspend them. An identity provider, a reusable invite or
-// a room manages all other users.
+// MayBePruned reports whether an access file that omits the user may suspend them. An identity provider, a reusable invite,
+// a room or an account's owners manage all other users.
 func (k UserKind) MayBePruned() bool { return k.abilities().prunable }
 
 // MayBePaged reports whether the user is a person, whom a pager can reach.

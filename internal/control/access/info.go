@@ -24,7 +24,7 @@ func UserInfoOf(u UserRevision, now time.Time) bus.UserInfo {
 		Invite: invite, Hook: hook, SignPub: u.Key, NKey: u.Key.NKey(), Handle: u.Handle, Role: u.Role, Status: u.Status,
 		ExpiresAt: u.ExpiresAt, CreatedAt: u.CreatedAt, RevokedAt: u.RevokedAt, Budget: u.Budget, Revision: u.Revision,
 		Expired: u.ExpiredAt(now), Account: u.Account, Machine: u.Machine, DefaultAccount: u.DefaultAccount,
-		KeyDisabled: u.KeyDisabled,
+		KeyDisabled: u.KeyDisabled, Home: u.Home,
 	}
 }
 

@@ -185,6 +185,10 @@ func GrantInfos(u record.User, now time.Time, scope GrantScope) (infos []bus.Gra
 			Default: u.DefaultAccount == grant.Account, GrantedAt: grant.GrantedAt, GrantedBy: grant.GrantedBy, Ended: hasEnded,
 			MaxConnections: grant.MaxConnections, Limited: grant.LimitsGroup, // a group's grant, narrowed by limits set for this user
 			UserExpired: u.ExpiredAt(now), Revoked: hasEnded && grant.RevokedBy != "",
+			Delegated: u.IsDelegated(grant.Account), Home: u.Home == grant.Account, Machine: u.Machine,
+		}
+		if since, isOwner := u.OwnerSince(grant.Account, now); isOwner {
+			info.OwnerSince = &since
 		}
 		if !hasEnded {
 			// OverrulesGroup marks a direct grant for an account that one of the user's groups also gives.

@@ -38,6 +38,7 @@ type invite struct {
 
 	Accounts       []bus.AccountAccess `json:"app_accounts,omitempty"`
 	DefaultAccount bus.AppAccount      `json:"default_app_account,omitempty"`
+	Home           bus.AppAccount      `json:"home,omitempty"` // see record.User.Home
 }
 
 // info returns the invite's public data, which omits the hash of its secret. rev is the record's revision.
@@ -49,7 +50,7 @@ func (i invite) info(rev uint64) bus.InviteInfo {
 	return bus.InviteInfo{
 		ID: i.ID, Status: i.Status, Role: i.Role, Handle: i.Handle, Rooms: rooms,
 		ExpiresAt: i.ExpiresAt, Access: i.Access, Until: i.Until, CreatedAt: i.CreatedAt, CreatedBy: i.CreatedBy,
-		UsedBy: i.UsedBy, Revision: rev, Accounts: i.Accounts, DefaultAccount: i.DefaultAccount,
+		UsedBy: i.UsedBy, Revision: rev, Accounts: i.Accounts, DefaultAccount: i.DefaultAccount, Home: i.Home,
 	}
 }
 

@@ -33,6 +33,10 @@ type AccountGrant struct {
 	// leaving a group.
 	LimitsGroup bool `json:"limits_group,omitempty"`
 
+	// Delegated marks a user's own grant that the account's owners control, along with the grants that follow it. Any other
+	// grant they can only restrict or revoke. It needs storage level 13.
+	Delegated bool `json:"delegated,omitempty"`
+
 	// Afterwards is the user's own grant that takes the place of this one at ExpiresAt. If this grant is a temporary exception
 	// to one that has ended, Afterwards is that grant, with EndedAt set.
 	Afterwards *AccountGrant `json:"afterwards,omitempty"`

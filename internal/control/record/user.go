@@ -71,6 +71,13 @@ type User struct {
 	// their nkey. It stays set when the grant ends, so that such a login is then rejected. A user who has one cannot join a room.
 	DefaultAccount bus.AppAccount `json:"default_app_account,omitempty"`
 
+	// Home is the application account to which the user is confined, and whose owners manage them. It needs storage level 13.
+	Home bus.AppAccount `json:"home,omitempty"`
+
+	// Ownerships are the periods in which the user owns an account, or did so recently. They only date the ownership,
+	// which the grants decide. Read them with OwnerSince and OwnerUntil. They need storage level 13.
+	Ownerships *[]Ownership `json:"ownerships,omitempty"`
+
 	// RotatedTo, Rotates and Becomes track a key rotation, which moves a user's handle, role and rooms to a new key. In
 	// the old key's record, RotatedTo is the new key. In the new key's record, Rotates is the old key. Until the rotation
 	// is complete, that record also has Becomes, the status that the new key will get.
@@ -146,7 +153,7 @@ type Quota = bus.Budget
 // Kind returns the user's kind.
 func (u User) Kind() bus.UserKind {
 	return bus.UserTraits{
-		IsHook: u.Hook != nil, UsesSSO: u.Account != nil, IsEnrolled: u.Enrollment != nil, IsMachine: u.Machine, Role: u.Role,
+		IsHook: u.Hook != nil, HasHome: u.Home != "", UsesSSO: u.Account != nil, IsEnrolled: u.Enrollment != nil, IsMachine: u.Machine, Role: u.Role,
 	}.Kind()
 }
 
