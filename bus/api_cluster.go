@@ -41,6 +41,8 @@ type ConnectionList struct {
 	Servers     string           `json:"servers" doc:"How many of the servers responded, such as 2/3."`
 	Missing     []string         `json:"missing" doc:"Servers that didn't respond, whose connections aren't listed."`
 	Next        string           `json:"next" doc:"The cursor for the next page. Pass it as the after parameter. Empty on the last page."`
+
+	IsPartial bool `json:"partial,omitempty" doc:"True if the list is limited to the caller's own connections and those to the accounts in which they have full or read-only access."`
 }
 
 // Cluster is the state of all nodes, as far as one node knows it.

@@ -2,31 +2,34 @@ package bus
 
 import "time"
 
-// ConnectionEventKind says whether a client's login was rejected, its connection was closed, or it gets no replies.
+// ConnectionEventKind says whether a client's login was rejected, its connection was closed, it gets no replies, or it
+// was denied a subject.
 type ConnectionEventKind string
 
 // The kinds of a ConnectionEvent.
 const (
 	Refusal    ConnectionEventKind = "refusal"
 	Disconnect ConnectionEventKind = "disconnect"
-	Stall      ConnectionEventKind = "stall" // the connection is still open
+	Stall      ConnectionEventKind = "stall"     // the connection is still open
+	Violation  ConnectionEventKind = "violation" // the server denied a publish or a subscription
 )
 
 // NoRepliesReason is the reason of an event about a client that has sent messages and received none, while its user has
 // a private inbox. Such a client has usually not set its inbox prefix.
 const NoRepliesReason = "no_replies"
 
-// ConnectionEvent summarizes the rejected logins, or the disconnects, of one user that have the same reason, account
-// and token. The nodes keep these events in memory for at most a week. The client chooses the value of Client, so
-// display it only as text.
+// ConnectionEvent summarizes the rejected logins, disconnects or permission violations of one user that have the same
+// reason, account, token and subject. The nodes keep these events in memory for at most a week. The client chooses the
+// values of Client and Subject, so display them only as text.
 type ConnectionEvent struct {
-	Kind    ConnectionEventKind `json:"kind" doc:"The type of event: refusal (a rejected login), disconnect, or stall (an open connection that receives no replies)."`
+	Kind    ConnectionEventKind `json:"kind" doc:"The type of event: refusal (a rejected login), disconnect, stall (an open connection that receives no replies), or violation (a denied publish or subscription)."`
 	NKey    string              `json:"nkey,omitempty" doc:"The public nkey of the user whose login was rejected or who was disconnected. Omitted if the credential doesn't belong to any user."`
 	Handle  Handle              `json:"handle,omitempty" doc:"The username of the user whose login was rejected or who was disconnected, if known."`
 	Machine bool                `json:"machine,omitempty"`
 	Account AppAccount          `json:"app_account,omitempty" doc:"The application account that the client was connected to or tried to log in to, if any."`
 	Token   string              `json:"token_id,omitempty"`
 	Reason  string              `json:"reason" doc:"A short code for the cause, such as token_ended or slow_consumer. Later releases may add more."`
+	Subject string              `json:"subject,omitempty" doc:"For a violation, the subject that was denied. It can contain a bucket's key, so it is only shown to users with full or read-only access to the account. Treat it as untrusted text."`
 	Explanation
 
 	Count int       `json:"count" doc:"How many times the event occurred."`
@@ -56,11 +59,21 @@ type ConnectionEventList struct {
 	Events     []ConnectionEvent `json:"events"`
 	Total      int               `json:"total" doc:"The number of events that match the request's filters. Only the newest 500 are listed."`
 	KnownSince time.Time         `json:"known_since" doc:"When the recorded history begins. Earlier events are unknown."`
+
+	IsPartial         bool               `json:"partial,omitempty" doc:"True if the list is limited to the caller's own events and those of the accounts in which they have full or read-only access."`
+	ViolationCoverage *ViolationCoverage `json:"violation_coverage,omitempty" doc:"How complete the permission violations are. Omitted by older releases, which list none."`
 }
 
-// UserDiagnosis collects the information that explains why a user's applications work or fail. Permission violations
-// appear only in the servers' logs.
+// ViolationCoverage says how complete a list of permission violations is. Each node learns them from its server's log.
+type ViolationCoverage struct {
+	Since   time.Time `json:"since,omitzero" doc:"The time since which the nodes that aren't missing have all been reading their logs. Earlier violations may be unknown."`
+	Missing []string  `json:"missing" doc:"The nodes that are down or can't read their server's log, whose violations are therefore unknown."`
+}
+
+// UserDiagnosis collects the information that explains why a user's applications work or fail.
 type UserDiagnosis struct {
+	Accounts []AppAccount `json:"app_accounts,omitempty" doc:"If present, the diagnosis only covers these application accounts."`
+
 	User   UserInfo         `json:"user"`
 	Grants []GrantInfo      `json:"grants" doc:"The user's access to application accounts, including accounts that they have lost access to, with the permissions that they last had there."`
 	Tokens []LoginTokenInfo `json:"tokens" doc:"The user's login tokens, including expired and revoked ones."`
@@ -75,6 +88,9 @@ type UserDiagnosis struct {
 	Disconnects []ConnectionEvent `json:"disconnects" doc:"The user's disconnects, newest first."`
 	Stalls      []ConnectionEvent `json:"stalls,omitempty" doc:"The user's open connections that receive no replies, usually because the client hasn't set its inbox prefix."`
 	KnownSince  time.Time         `json:"known_since" doc:"When the recorded history begins. Earlier rejected logins and disconnects are unknown."`
+
+	Violations        []ConnectionEvent  `json:"violations,omitempty" doc:"The user's permission violations, newest first."`
+	ViolationCoverage *ViolationCoverage `json:"violation_coverage,omitempty" doc:"How complete the permission violations are. Omitted by older releases, which list none."`
 }
 
 // The kinds of attention items about applications.

@@ -17,7 +17,8 @@ func (c *Client) Cluster(ctx context.Context) (bus.Cluster, error) {
 }
 
 // Connections returns all open connections that match q, fetching every page. The result's Missing field lists the
-// servers that did not respond, whose connections are unknown. Only admins may call it.
+// servers that did not respond, whose connections are unknown. Callers other than admins and auditors get their own
+// connections, and those to the accounts in which they have full or read-only access.
 func (c *Client) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.ConnectionList, error) {
 	var page bus.ConnectionList
 	unresponsive := map[string]bool{}
