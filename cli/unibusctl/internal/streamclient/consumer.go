@@ -36,6 +36,10 @@ type Consumer struct {
 	LastSeq   uint64 `json:"last_seq"`
 	IsAhead   bool   `json:"ahead" doc:"True if position is beyond the stream's last sequence."`
 
+	StreamSubjects []string   `json:"stream_subjects" doc:"The subjects that the stream captures."`
+	WaitingPulls   int        `json:"waiting_pulls" doc:"How many pull requests are waiting for messages."`
+	Obstacles      []Obstacle `json:"obstacles" doc:"The reasons why the consumer delivers nothing, or less than expected."`
+
 	Message *Message `json:"message" doc:"The message that you specified or skipped, or else the oldest unacknowledged one. It is null if there is none, or you can't read it."`
 	Note    string   `json:"note,omitempty" doc:"Explains why there is no message, or why it may be the wrong one."`
 
@@ -71,7 +75,7 @@ func (c *Client) readConsumer(ctx context.Context, name string) (*Consumer, erro
 		return nil, bus.E(bus.Invalid, "%s is not the name of a consumer", wording.Quote(name))
 	}
 
-	var info jsapi.ConsumerInfo
+	var info consumerInfo
 	if err := c.call(ctx, "$JS.API.CONSUMER.INFO."+c.Stream+"."+name, nil, &info); err != nil {
 		return nil, err
 	}
@@ -89,14 +93,17 @@ func (c *Client) readConsumer(ctx context.Context, name string) (*Consumer, erro
 	if len(filters) == 0 {
 		filters = []string{cmp.Or(config.Filter, ">")}
 	}
-	return &Consumer{
+	consumer := &Consumer{
 		Stream: c.Stream, Name: name, CreatedAt: info.Created, Filters: filters,
 		AckPolicy: config.AckPolicy, AckWaitSeconds: config.AckWait.Seconds(), MaxUnacked: max(config.MaxAckPending, 0),
 		Position: info.Delivered.Stream, AckFloor: info.AckFloor.Stream,
 		Pending: info.Pending, Unacked: info.Unacknowledged, Redelivered: info.Redelivered,
 		Retention: stream.Config.Retention, LastSeq: stream.State.LastSeq, IsAhead: info.Delivered.Stream > stream.State.LastSeq,
+		StreamSubjects: append([]string{}, stream.Config.Subjects...), WaitingPulls: info.WaitingPulls,
 		config: config.ConsumerConfig, hasAckFloorMoved: info.AckFloor.Consumer > 0,
-	}, nil
+	}
+	consumer.Obstacles = findObstacles(consumer, info.readers, stream.Config)
+	return consumer, nil
 }
 
 // findOldestUnacked sets the consumer's Message and Note. The server doesn't list unacknowledged messages, so this takes the

@@ -1,6 +1,7 @@
 package watchcmd
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -43,8 +44,8 @@ func printConsumerDetail(a *cmdutil.App, t consumerTarget, c *streamclient.Consu
 		a.WarnAlways("this consumer is ahead of its stream, and will miss all new messages up to sequence %d. Unless that is "+
 			"intended, recreate it with a start sequence no higher than %d.", c.Position, c.LastSeq+1)
 	}
-	if c.MaxUnacked > 0 && c.Unacked >= c.MaxUnacked && c.Pending > 0 {
-		a.Infof("This consumer has reached its limit of unacknowledged messages, so it delivers no new ones until one is acknowledged.")
+	for _, obstacle := range c.Obstacles {
+		a.Infof("%s %s", wording.OneLine(obstacle.Summary), obstacle.Advice)
 	}
 	if c.Redelivered > 0 && c.Unacked > 0 {
 		a.Infof("Messages are being redelivered, which means that the application rejects them or doesn't acknowledge them in time.")
@@ -79,12 +80,14 @@ func consumerFields(t consumerTarget, c *streamclient.Consumer) [][2]string {
 	fields := [][2]string{
 		{"Consumer", c.Name},
 		{"Stream", t.fullStreamName()},
+		{"Subjects", cmp.Or(strings.Join(c.StreamSubjects, " "), "(copied from other streams)")},
 		{"Filter", strings.Join(c.Filters, " ")},
 		{"Acks", acks},
 		{"Position", fmt.Sprintf("%d (the stream ends at %d)", c.Position, c.LastSeq)},
 		{"Pending", fmt.Sprint(c.Pending)},
 		{"Unacked", unacked},
 		{"Redelivered", fmt.Sprint(c.Redelivered)},
+		{"Waiting pulls", fmt.Sprint(c.WaitingPulls)},
 	}
 
 	m := c.Message
