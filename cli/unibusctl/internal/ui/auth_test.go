@@ -400,8 +400,12 @@ func TestContentSecurityPolicy(t *testing.T) {
 // sentSize returns how many bytes a browser receives for a file, and checks that they decode to the file.
 func (s *testServer) sentSize(t *testing.T, name string, want []byte) int {
 	t.Helper()
-	if !strings.HasSuffix(name, ".js") {
-		return len(want)
+	switch name {
+	case "ui.css": // it arrives inside the page
+		return 0
+	case "index.html":
+		name = ""
+		want, _ = buildIndexPage()
 	}
 	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, strings.TrimSuffix(s.url, "/")+"/"+name, nil)
 	if err != nil {
@@ -419,7 +423,7 @@ func (s *testServer) sentSize(t *testing.T, name string, want []byte) int {
 		t.Fatalf("%s: %v", name, err)
 	}
 	if got, err := io.ReadAll(script); err != nil || !bytes.Equal(got, want) {
-		t.Errorf("%s arrives as another script: %v", name, err)
+		t.Errorf("%s arrives as another file: %v", name, err)
 	}
 	return sent.Len()
 }

@@ -215,10 +215,7 @@ func (s *server) handler() http.Handler {
 
 	page, policy := buildIndexPage()
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", "text/html; charset=utf-8")
-		_, _ = w.Write(page)
-	})
+	mux.Handle("GET /{$}", compressingHandler("text/html; charset=utf-8", page))
 	mux.Handle("/", scriptHandler(files))
 	mux.HandleFunc("POST /enter", s.handleLogin)
 

@@ -9,31 +9,43 @@ import (
 	"sync"
 )
 
-// scriptHandler serves the web UI's static files, with the scripts compressed. Compression matters because browsers
-// aren't allowed to cache the files, and so load them all at each start, often through an ssh tunnel.
+// scriptHandler serves the web UI's static files, with the scripts compressed.
 func scriptHandler(files fs.FS) http.Handler {
-	compressed := map[string]func() []byte{} // by URL path; each script is compressed on first use
-	names, _ := fs.Glob(files, "*.js")       // the pattern is valid
+	scripts := map[string]http.Handler{} // by URL path
+	names, _ := fs.Glob(files, "*.js")   // the pattern is valid
 	for _, name := range names {
-		compressed["/"+name] = sync.OnceValue(func() []byte {
-			script, _ := fs.ReadFile(files, name) // it is embedded in the program
-			var out bytes.Buffer
-			w := gzip.NewWriter(&out)
-			_, _ = w.Write(script) // into memory
-			_ = w.Close()
-			return out.Bytes()
-		})
+		script, _ := fs.ReadFile(files, name) // it is embedded in the program
+		scripts["/"+name] = compressingHandler("text/javascript; charset=utf-8", script)
 	}
 
 	plain := http.FileServerFS(files)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		body, isScript := compressed[r.URL.Path]
-		if !isScript || r.Method != http.MethodGet || !strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
-			plain.ServeHTTP(w, r)
+		if script, isScript := scripts[r.URL.Path]; isScript && r.Method == http.MethodGet {
+			script.ServeHTTP(w, r)
 			return
 		}
-		w.Header().Set("Content-Type", "text/javascript; charset=utf-8")
-		w.Header().Set("Content-Encoding", "gzip")
-		_, _ = w.Write(body()) // the page may have closed the connection
+		plain.ServeHTTP(w, r)
+	})
+}
+
+// compressingHandler serves body, compressed if the browser accepts that. Compression matters because browsers aren't
+// allowed to cache the files, and so load them all at each start, often through an ssh tunnel.
+func compressingHandler(contentType string, body []byte) http.Handler {
+	compressed := sync.OnceValue(func() []byte {
+		var out bytes.Buffer
+		w := gzip.NewWriter(&out)
+		_, _ = w.Write(body) // into memory
+		_ = w.Close()
+		return out.Bytes()
+	})
+
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", contentType)
+		sent := body
+		if strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
+			w.Header().Set("Content-Encoding", "gzip")
+			sent = compressed()
+		}
+		_, _ = w.Write(sent) // the page may have closed the connection
 	})
 }
