@@ -18,7 +18,7 @@ import (
 const (
 	previewedEffect = "#permissions-preview:not([aria-busy]) :is(h3, dd)"
 	allStreams      = "can read, create, change, purge and delete all streams"
-	onlyWrites      = "can write to streams by publishing"
+	onlyWrites      = "can write to a stream only by publishing to a subject that it stores"
 )
 
 // teamSuite is a cluster with 300 users. bob has full access to the account shop, and alice is an admin without access.

@@ -40,7 +40,7 @@ func TestDescribeCoversBothDirectionsAndStreams(t *testing.T) {
 		{patterns("", "orders.>"), "everything | orders.> | can read, create, change, purge and delete all streams", "publish"},
 		{patterns(">", "!>"), "everything | nothing | can create, change, purge and delete all streams", ""},
 		{patterns("!>", "orders.>"), "nothing | orders.> | can't fetch, change or delete stored messages", ""},
-		{patterns("a", ""), "a | everything | can write to streams by publishing; can see what other clients read from any stream", "subscribe"},
+		{patterns("a", ""), "a | everything | can write to a stream only by publishing to a subject that it stores; can see what other clients read from any stream", "subscribe"},
 		{
 			patterns("$JS.ACK.>", "_INBOX.ann.>"),
 			"JetStream subjects | _INBOX.ann.> | can fetch from any pull consumer with the acknowledgement +NXT", "",

@@ -146,7 +146,7 @@ func (c client) describeStreams() (string, map[string]StreamSet) {
 
 		// Streams store ordinary subjects, so leave replies and API calls out of the question.
 		if c.withoutAPIOrInboxes().canPublish(">") == Yes {
-			clauses = append(clauses, "can write to streams by publishing")
+			clauses = append(clauses, "can write to a stream only by publishing to a subject that it stores")
 		}
 	}
 

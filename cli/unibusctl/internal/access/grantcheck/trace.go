@@ -27,10 +27,19 @@ type streamPart struct {
 	stream
 	subject   string
 	certainty Verdict
+	isGuessed bool // the stream is listed only because its settings are unknown
 
 	// Where the messages on subject come from, and where those of the whole stream come from. Both are set only for
 	// Delete, and for a stream of counters.
 	subjectEntryPoints, streamEntryPoints []location
+}
+
+// String names the stream, unless nothing suggests that it holds the messages.
+func (s streamPart) String() string {
+	if s.isGuessed {
+		return unknownStream(wildcardName).String()
+	}
+	return s.stream.String()
 }
 
 // newTrace builds the graph of how messages flow between an account's subjects and streams. The caller then finds the
@@ -86,6 +95,7 @@ func (t *trace) record(locations []location) {
 func (t *trace) newStreamPart(loc location) streamPart {
 	s, _ := t.findStream(loc.stream)
 	part := streamPart{stream: s, subject: loc.subject, certainty: loc.certainty}
+	part.isGuessed = !s.isKnown && s.Name != t.stream && loc.certainty != Yes
 	if t.verb == Delete || s.AllowCounter {
 		part.subjectEntryPoints = t.flow.entryPoints(loc)
 		part.streamEntryPoints = t.flow.entryPoints(location{loc.vertex, ">", Yes})

@@ -1,6 +1,7 @@
 package grantcheck
 
 import (
+	"strings"
 	"testing"
 
 	"unibus.internal/bus"
@@ -53,5 +54,25 @@ func TestDeletingFromAStreamIgnoresOtherUnknownStreams(t *testing.T) {
 	checkAnswer(t, in, "shop", preset("read-bucket:carts"), No)
 	if got := in.Answer("ann", Grants{"shop": preset("consume:PAY/export")}); got.Verdict != Possibly {
 		t.Errorf("a consumer of the stream itself: got %+v, want possibly", got)
+	}
+}
+
+func TestUnknownStreamsAreNamedOnlyIfAskedAbout(t *testing.T) {
+	grants := []bus.AccountRights{{Mode: bus.AccountFull}, bus.ReadOnlyRights(), preset("read-stream:PAY"), preset("publish:pay.>")}
+	for _, verb := range []Verb{Read, Write, Delete} {
+		for _, q := range []Question{{Verb: verb, Subject: "orders.new"}, {Verb: verb, Stream: "ORDERS"}} {
+			in := askWithoutSettings(t, q, true /* isComplete */)
+			for _, grant := range grants {
+				how := in.Answer("ann", Grants{"shop": grant}).How
+				if strings.Contains(how, "PAY") || (q.Stream == "" && strings.Contains(how, "ORDERS")) {
+					t.Errorf("%+v for %s: %s", q, grant, how)
+				}
+			}
+		}
+	}
+
+	in := askWithoutSettings(t, Question{Verb: Delete, Stream: "ORDERS"}, true /* isComplete */)
+	if how := in.Answer("ann", Grants{"shop": grants[0]}).How; how != "deleting stream ORDERS" {
+		t.Errorf("the stream in question: %s", how)
 	}
 }
