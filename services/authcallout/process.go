@@ -211,7 +211,10 @@ func (p *process) createView() (err error) {
 
 // createService creates the Service, which decides logins, with its audit log writer and connection limiter.
 func (p *process) createService() (err error) {
-	p.audit = audit.NewWriter(audit.Config{Conn: p.ctrlConn, Instance: p.view.Instance(), Log: p.log})
+	p.audit = audit.NewWriter(audit.Config{
+		Conn: p.ctrlConn, Instance: p.view.Instance(), Log: p.log,
+		Home: func(nkey string) bus.AppAccount { return access.HomeOf(p.view.State(), nkey) },
+	})
 	connLimiter := connlimit.New()
 	if err := connLimiter.Watch(p.ctrlConn); err != nil {
 		return err

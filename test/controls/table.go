@@ -123,6 +123,7 @@ var Table = slices.Concat(
 	rolloutControls,
 	singleReplicaControls,
 	shareControls,
+	ownerRecordControls,
 	connectionLimitControls,
 	leafControls,
 	appRepairControls,

@@ -34,13 +34,12 @@ func (l *Live) UserAccess(ctx context.Context, user string) (bus.UserAccess, err
 // actionsWithConsequences lists the actions whose result has bus.Change.Consequences.
 var actionsWithConsequences = []string{audit.UserSet, audit.UserSuspend, audit.UserRevoke, audit.UserRotate, audit.AccountGrant, audit.AccountRevoke, audit.TokenRevoke}
 
-// recordChange calls do to make a change, and writes audit entries before and after it. account is empty unless the
-// change concerns one application account.
+// recordChange calls do to make a change, and writes audit entries before and after it.
 //
 // If the action changes a user's access, recordChange also works out what the user has gained and lost, and adds that
 // to the result and to the second audit entry.
 func (l *Live) recordChange(
-	ctx context.Context, action string, entry bus.AuditEntry, account bus.AppAccount, do func() (change.Result, error),
+	ctx context.Context, action string, entry bus.AuditEntry, do func() (change.Result, error),
 ) (bus.Change, error) {
 	// l.record writes the two audit entries around this callback. The second one picks up changes to entry.Detail.
 	return l.record(ctx, action, &entry, func() (bus.Change, error) {
@@ -64,7 +63,7 @@ func (l *Live) recordChange(
 
 		// Credentials that the user has seen may need replacing, so let the result list them.
 		if l.shouldListSeenCredentials(action, oldUser, newUser, result.Already) {
-			before.Seen = l.credentialsSeenBy(ctx, stateBefore, oldUser.Key, account)
+			before.Seen = l.credentialsSeenBy(ctx, stateBefore, oldUser.Key, entry.Account)
 		}
 
 		// Already means that the same change had been made before, so the user's status can't really have changed. It
@@ -76,7 +75,7 @@ func (l *Live) recordChange(
 
 		result.Consequences = new(impact.ConsequencesOf(before, after, stateBefore.Now))
 		if action == audit.AccountGrant {
-			entry.Detail = describeGrant(after, account, *result.Consequences, stateBefore.Now)
+			entry.Detail = describeGrant(after, entry.Account, *result.Consequences, stateBefore.Now)
 		}
 		entry.Detail = withEndedLogins(entry.Detail, result.Consequences.Ended)
 		return result, nil

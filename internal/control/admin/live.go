@@ -198,7 +198,7 @@ var ErrUnrecorded = errors.New("nothing was changed, because the audit log could
 
 // Record calls do to make a change, and writes an audit entry before and after the call. If the first entry cannot be stored
 // by a quorum, Record returns an error without calling do, unless action only removes access. entry supplies the entries'
-// User, Room and Detail, and must not contain a secret.
+// User, Room, Account and Detail, and must not contain a secret.
 func (l *Live) Record(
 	ctx context.Context, action string, entry bus.AuditEntry, do func() (bus.Change, error),
 ) (bus.Change, error) {
@@ -215,6 +215,7 @@ func (l *Live) record(ctx context.Context, action string, entry *bus.AuditEntry,
 	logged.Action = action
 	logged.Actor = l.caller.Name
 	logged.From = l.caller.From
+	logged.Account = l.auditedAccount(*entry)
 	logged.Request = l.caller.Request
 	if logged.Request == "" {
 		var id [8]byte
@@ -240,6 +241,7 @@ func (l *Live) record(ctx context.Context, action string, entry *bus.AuditEntry,
 	}
 	logged.At = l.timestamp()
 	logged.Kind = bus.AuditOutcome
+	logged.Account = cmp.Or(logged.Account, l.auditedAccount(*entry)) // the change may have created a home user
 	logged.Detail = entry.Detail
 	logged.Code = bus.CodeOf(err)
 	logged.Revision = result.Revision
@@ -348,10 +350,12 @@ func auditResult(c bus.Change, err error) string {
 		return "failed"
 	case code != "":
 		return "refused"
-	case !c.Verified: // committed, but not confirmed
-		return "unproven"
+	// This comes before "unproven", which is never folded into a count. While a node is down, repeating a removal would
+	// otherwise flood the log.
 	case c.Already: // there was nothing to change
 		return "already"
+	case !c.Verified: // committed, but not confirmed
+		return "unproven"
 	}
 	return "ok"
 }
@@ -366,7 +370,7 @@ func (l *Live) Change(
 ) (bus.Change, error) {
 	userKey, parseErr := bus.ParseUserKey(entry.User)
 	oldUser, _, userExisted := l.View.State().User(userKey)
-	result, err := l.recordChange(ctx, action, entry, "" /* no account */, do)
+	result, err := l.recordChange(ctx, action, entry, do)
 	if err != nil || parseErr != nil { // without a user in the entry, there is nothing to add
 		return result, err
 	}

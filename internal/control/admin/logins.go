@@ -42,7 +42,7 @@ func (l *Live) GrantAccount(ctx context.Context, account bus.AppAccount, user st
 		words = append(words, "follow groups")
 	}
 
-	return l.changeGrant(ctx, audit.AccountGrant, user, account, strings.Join(words, ", "), func(k bus.UserKey) (change.Result, error) {
+	return l.changeLogins(ctx, audit.AccountGrant, user, account, strings.Join(words, ", "), func(k bus.UserKey) (change.Result, error) {
 		// FollowGroups only removes the user's individual grant, so it must also work for an account that no longer
 		// exists.
 		if err := l.checkAccountDeclared(ctx, account, k); err != nil && !request.FollowGroups {
@@ -64,7 +64,7 @@ func describeExpiry(t *time.Time) string {
 func (l *Live) RevokeAccount(ctx context.Context, account bus.AppAccount, user string) (bus.Change, error) {
 	var key bus.UserKey
 	detail := fmt.Sprintf("account %.32s", account) // AuditEntry.IsAboutAccount parses this text
-	result, err := l.changeGrant(ctx, audit.AccountRevoke, user, account, detail, func(k bus.UserKey) (change.Result, error) {
+	result, err := l.changeLogins(ctx, audit.AccountRevoke, user, account, detail, func(k bus.UserKey) (change.Result, error) {
 		key = k
 		return l.Store.RevokeAccount(ctx, account, k)
 	})
@@ -86,22 +86,18 @@ func (l *Live) ExpireGrants(ctx context.Context, k bus.UserKey, accounts []bus.A
 	state := l.View.State()
 	u, _, _ := state.User(k)
 	detail := describeExpiredGrants(u, accounts, state.Now)
-	return l.changeLogins(ctx, audit.AccountExpire, k.NKey(), detail, func(k bus.UserKey) (change.Result, error) {
+	var onlyAccount bus.AppAccount
+	if len(accounts) == 1 {
+		onlyAccount = accounts[0]
+	}
+	return l.changeLogins(ctx, audit.AccountExpire, k.NKey(), onlyAccount, detail, func(k bus.UserKey) (change.Result, error) {
 		return l.Store.ExpireGrants(ctx, k)
 	})
 }
 
-// changeLogins resolves user, a username or key, calls do with the user's key, and audits the change. Unlike
-// changeUser, it is for a change that affects no room.
+// changeLogins resolves user, a username or key, calls do with the user's key, and audits the change, which affects no
+// room. account is empty unless the change concerns exactly one application account, whose owners may then read about it.
 func (l *Live) changeLogins(
-	ctx context.Context, action, user, detail string, do func(bus.UserKey) (change.Result, error),
-) (bus.Change, error) {
-	return l.changeGrant(ctx, action, user, "", detail, do)
-}
-
-// changeGrant resolves user, a username or key, calls do with the user's key, and audits the change. account is the
-// application account whose grant changes, or empty if the change isn't about one account.
-func (l *Live) changeGrant(
 	ctx context.Context, action, user string, account bus.AppAccount, detail string, do func(bus.UserKey) (change.Result, error),
 ) (bus.Change, error) {
 	u, _, err := l.View.State().Find(user)
@@ -109,8 +105,8 @@ func (l *Live) changeGrant(
 		return bus.Change{}, err
 	}
 
-	entry := bus.AuditEntry{User: u.Key.NKey(), Detail: detail}
-	return l.recordChange(ctx, action, entry, account, func() (change.Result, error) { return do(u.Key) })
+	entry := bus.AuditEntry{User: u.Key.NKey(), Account: account, Detail: detail}
+	return l.recordChange(ctx, action, entry, func() (change.Result, error) { return do(u.Key) })
 }
 
 // Grants returns the grants for application accounts that q selects, sorted by the user's key and the account. Revoked
@@ -169,7 +165,8 @@ func (l *Live) CreateLoginToken(ctx context.Context, user string, request bus.Ne
 	}
 
 	secret, token := record.GenerateLoginToken()
-	_, err = l.changeLogins(ctx, audit.TokenCreate, user, "token "+token.ID+" "+detail, func(k bus.UserKey) (res change.Result, err error) {
+	detail = "token " + token.ID + " " + detail
+	_, err = l.changeLogins(ctx, audit.TokenCreate, user, request.Account, detail, func(k bus.UserKey) (res change.Result, err error) {
 		created.LoginTokenInfo, res, err = l.Store.AddLoginToken(ctx, k, token, request)
 		return res, err
 	})
@@ -190,11 +187,12 @@ func (l *Live) RevokeLoginToken(ctx context.Context, id string) (bus.Change, err
 	}
 
 	detail := "token " + id
-	if t, _ := owner.LoginToken(id); t.Account != "" {
-		detail += ", for account " + string(t.Account)
+	token, _ := owner.LoginToken(id)
+	if token.Account != "" {
+		detail += ", for account " + string(token.Account)
 	}
 
-	return l.changeLogins(ctx, audit.TokenRevoke, owner.Key.NKey(), detail, func(k bus.UserKey) (change.Result, error) {
+	return l.changeLogins(ctx, audit.TokenRevoke, owner.Key.NKey(), token.Account, detail, func(k bus.UserKey) (change.Result, error) {
 		return l.Store.RevokeLoginToken(ctx, k, id)
 	})
 }

@@ -31,7 +31,7 @@ func (l *Live) DepartedUsers(_ context.Context, user string) ([]bus.DepartedUser
 
 // KeepSecrets stores the decision to leave in use the secrets that a user without access knows.
 func (l *Live) KeepSecrets(ctx context.Context, user string) (bus.Change, error) {
-	return l.changeLogins(ctx, audit.UserKeepSecrets, user, "", func(k bus.UserKey) (change.Result, error) {
+	return l.changeLogins(ctx, audit.UserKeepSecrets, user, "" /* account */, "" /* detail */, func(k bus.UserKey) (change.Result, error) {
 		return l.Store.KeepSecrets(ctx, l.View.State().Person(k).Key)
 	})
 }
@@ -68,7 +68,7 @@ func (l *Live) RotateLoginToken(ctx context.Context, id string, request bus.Toke
 	}
 
 	var written record.User
-	result, err := l.changeLogins(ctx, audit.TokenRotate, owner.Key.NKey(), detail, func(k bus.UserKey) (change.Result, error) {
+	result, err := l.changeLogins(ctx, audit.TokenRotate, owner.Key.NKey(), old.Account, detail, func(k bus.UserKey) (change.Result, error) {
 		res, err := l.Store.RotateLoginToken(ctx, k, id, request)
 		written = res.NewUser
 		return res, err

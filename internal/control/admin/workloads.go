@@ -82,7 +82,7 @@ func (l *Live) SetWorkloadLogin(ctx context.Context, user, name string, rule bus
 
 	var storedUser record.User
 	detail := fmt.Sprintf("workload login %.32s, %s", name, strings.Join(rule.Terms(), ", "))
-	result, err := l.changeLogins(ctx, audit.WorkloadSet, user, detail, func(k bus.UserKey) (change.Result, error) {
+	result, err := l.changeLogins(ctx, audit.WorkloadSet, user, rule.Account, detail, func(k bus.UserKey) (change.Result, error) {
 		res, err := l.Store.SetWorkloadLogin(ctx, k, name, rule, replace)
 		storedUser = res.NewUser
 		return res, err
@@ -104,10 +104,19 @@ func (l *Live) RevokeWorkloadLogin(ctx context.Context, user, name string) (bus.
 		if err != nil {
 			return bus.Change{}, err
 		}
-		user = l.View.State().Person(u.Key).Key.NKey() // Person resolves any of the user's keys to the newest
+		newest := l.View.State().Person(u.Key) // Person resolves any of the user's keys to the newest
+		user = newest.Key.NKey()
+
+		var account bus.AppAccount
+		for _, w := range newest.WorkloadLogins() {
+			if w.Name == name {
+				account = w.Account
+			}
+		}
 
 		var storedUser record.User
-		result, err := l.changeLogins(ctx, audit.WorkloadRevoke, user, fmt.Sprintf("workload login %.32s", name), func(k bus.UserKey) (change.Result, error) {
+		detail := fmt.Sprintf("workload login %.32s", name)
+		result, err := l.changeLogins(ctx, audit.WorkloadRevoke, user, account, detail, func(k bus.UserKey) (change.Result, error) {
 			res, err := l.Store.RevokeWorkloadLogin(ctx, k, name)
 			storedUser = res.NewUser
 			return res, err

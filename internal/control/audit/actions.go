@@ -39,9 +39,14 @@ func mayGiveAccess(action string) bool {
 	return !RemovesAccess(action) && !isNeutral(action) && action != AccessRequestCreate && action != AccessRequestDeny
 }
 
+// tookEffect reports whether e is the outcome of a change that was stored, even if some node hasn't confirmed it.
+func tookEffect(e bus.AuditEntry) bool {
+	return e.Kind == bus.AuditOutcome && (e.Result == "ok" || e.Result == "unproven")
+}
+
 // mayHaveTakenEffect reports whether e is the outcome of a change that was stored, or may have been.
 func mayHaveTakenEffect(e bus.AuditEntry) bool {
-	return e.Kind == bus.AuditOutcome && (e.Result == "ok" || e.Result == "unproven" || e.Result == "failed")
+	return tookEffect(e) || (e.Kind == bus.AuditOutcome && e.Result == "failed")
 }
 
 // changesAccess reports whether e records a change of access, and so must be copied to the access stream. Attempts and
@@ -51,9 +56,13 @@ func changesAccess(e bus.AuditEntry) bool {
 	return mayHaveTakenEffect(e) && !isNeutral(e.Action) && !isRoutine
 }
 
-// isGrantAttempt reports whether e precedes a change that may give access.
+// isAccountKick reports whether e is about closing connections to one application account, which its owners may do.
+// Clients reconnect, so this can be repeated without end, unlike a removal of access. It is recorded like a grant.
+func isAccountKick(e bus.AuditEntry) bool { return e.Action == ConnectionKick && e.Account != "" }
+
+// isGrantAttempt reports whether e precedes a change that is rejected unless the log has room for its outcome.
 func isGrantAttempt(e bus.AuditEntry) bool {
-	return e.Kind == bus.AuditAttempt && mayGiveAccess(e.Action)
+	return e.Kind == bus.AuditAttempt && (mayGiveAccess(e.Action) || isAccountKick(e))
 }
 
 // isEssential reports whether e is an outcome that is never folded into a count or dropped from a full queue. These
@@ -61,7 +70,7 @@ func isGrantAttempt(e bus.AuditEntry) bool {
 // a room's messages.
 func isEssential(e bus.AuditEntry) bool {
 	if RemovesAccess(e.Action) {
-		return e.Kind == bus.AuditOutcome && e.Result == "ok" && e.Action != RoomHide
+		return tookEffect(e) && e.Action != RoomHide
 	}
-	return mayGiveAccess(e.Action) && mayHaveTakenEffect(e)
+	return (mayGiveAccess(e.Action) || isAccountKick(e)) && mayHaveTakenEffect(e)
 }

@@ -190,8 +190,8 @@ func sanitizeEntry(e bus.AuditEntry, now time.Time) bus.AuditEntry {
 }
 
 // longDetailActions lists the actions whose outcome records whole grants, or lists of tokens, and so may have a long
-// detail. This is compatible with all releases, because no reader limits the length of a text. Members can't fill a
-// stream with long entries: of these actions they may perform only user.rotate, three times a day.
+// detail. This is compatible with all releases, because no reader limits the length of a text. A long entry costs
+// its actor more quota (see quotaCost), so nobody can fill a stream with them.
 var longDetailActions = []string{
 	"account.grant", "account.revoke", "invite.create", "sso.set", "user.set", "user.suspend", "user.revoke", "user.rotate",
 	"issuer.set", "issuer.keys", "workload.set",
@@ -200,8 +200,7 @@ var longDetailActions = []string{
 
 // hasLongDetail reports whether e may have a detail of up to maxLongDetail bytes.
 func hasLongDetail(e bus.AuditEntry) bool {
-	tookEffect := e.Kind == bus.AuditOutcome && (e.Result == "ok" || e.Result == "unproven")
-	return tookEffect && slices.Contains(longDetailActions, e.Action)
+	return tookEffect(e) && slices.Contains(longDetailActions, e.Action)
 }
 
 // sanitizeLongDetail makes s printable, and shortens it until its JSON encoding fits into maxLongDetail bytes. A

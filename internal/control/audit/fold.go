@@ -26,6 +26,9 @@ type entryQuota struct{ burst, reserve, rate float64 }
 
 func (q entryQuota) size() float64 { return q.burst + q.reserve }
 
+// usualEntrySize is the number of bytes that the quotas assume for an entry. Only one with a long detail has more.
+const usualEntrySize = 800
+
 // overQuotaWindow is the period covered by one summary of an actor's over-quota entries. It is long because the summaries
 // themselves are not rate limited.
 const overQuotaWindow = time.Hour
@@ -45,13 +48,14 @@ type repeatKey struct {
 	kind                bus.AuditKind
 	action, actor, user string
 	room                bus.RoomID
+	account             bus.AppAccount // its owners read the summary, so it counts nothing outside the account
 	result              string
 	code                bus.Code
 	detail              string // set for attempts and accepted logins
 	stream              string
 }
 
-// window returns the period over which entries with this key are collected into one summary. A key that has only an actor
+// window returns the period over which entries with this key are collected into one summary. A key without an action
 // collects that actor's over-quota entries, and has a longer period.
 func (k repeatKey) window() time.Duration {
 	if k.action == "" {
@@ -109,8 +113,8 @@ func (w *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 		return false
 	}
 
-	// All of an actor's entries over the quota share one counter.
-	overQuota := w.counterLocked(repeatKey{actor: key.actor}, now)
+	// An actor's entries over the quota share one counter for each account.
+	overQuota := w.counterLocked(repeatKey{actor: key.actor, account: key.account}, now)
 	if overQuota == nil {
 		return false // there are too many counters, so write the entry
 	}
@@ -121,7 +125,9 @@ func (w *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 
 // repeatKeyOf returns the key that e shares with equal entries, and whether the limit on repeats applies to e.
 func repeatKeyOf(e bus.AuditEntry) (key repeatKey, limitRepeats bool) {
-	key = repeatKey{kind: e.Kind, action: e.Action, actor: e.Actor, user: e.User, room: e.Room, result: e.Result, code: e.Code}
+	key = repeatKey{
+		kind: e.Kind, action: e.Action, actor: e.Actor, user: e.User, room: e.Room, account: e.Account, result: e.Result, code: e.Code,
+	}
 	switch {
 	case e.Code == bus.Unauthenticated:
 		// Anybody can invent a name, so all unauthenticated callers count as one.
@@ -210,7 +216,9 @@ func (w *Writer) bucketLocked(actor string, now time.Time) *tokenBucket {
 	if w.isQuotaExempt(actor) {
 		return nil
 	}
-	if bucket := w.quotas[actor]; bucket != nil {
+
+	holder := w.quotaHolder(actor)
+	if bucket := w.quotas[holder]; bucket != nil {
 		bucket.refill(w.quota(), now)
 		return bucket
 	}
@@ -218,8 +226,20 @@ func (w *Writer) bucketLocked(actor string, now time.Time) *tokenBucket {
 	if len(w.quotas) >= maxCounters {
 		return nil // with so many actors at once, no single one can fill the stream
 	}
-	w.quotas[actor] = &tokenBucket{w.quota().size(), now}
-	return w.quotas[actor]
+	w.quotas[holder] = &tokenBucket{w.quota().size(), now}
+	return w.quotas[holder]
+}
+
+// quotaHolder returns the key of actor's bucket in w.quotas. An account's home users share one bucket, or else its owners
+// could multiply their quota by creating users.
+func (w *Writer) quotaHolder(actor string) string {
+	if w.cfg.Home == nil {
+		return actor
+	}
+	if home := w.cfg.Home(actor); home != "" {
+		return "account " + string(home)
+	}
+	return actor
 }
 
 // flushCounterLocked removes a counter of repeated audit entries. If it has suppressed any entries, a summary entry
@@ -232,7 +252,7 @@ func (w *Writer) flushCounterLocked(key repeatKey, counter *repeatCounter, now t
 
 	summary := counter.lastEntry
 	summary.Detail = fmt.Sprintf("%d more like this within %s", counter.suppressed, key.window())
-	if key.action == "" { // the key has only an actor, so it counts entries over the quota
+	if key.action == "" { // it counts entries over the quota
 		summary.Detail = fmt.Sprintf("%d more of this actor, of any kind, within %s", counter.suppressed, key.window())
 	}
 

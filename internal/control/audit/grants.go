@@ -1,6 +1,7 @@
 package audit
 
 import (
+	"encoding/json"
 	"slices"
 	"strings"
 	"time"
@@ -13,12 +14,12 @@ import (
 // OverQuotaError is the cause of the bus.Unavailable error for a user who has used up their share of the audit log.
 type OverQuotaError struct{ RetryAfter time.Duration }
 
-func (*OverQuotaError) Error() string { return "you have made too many changes that give access" }
+func (*OverQuotaError) Error() string { return "you have made too many access changes" }
 
 // checkRoomForOutcome returns an error unless the access stream will take the outcome of attempt.
 func (w *Writer) checkRoomForOutcome(attempt bus.AuditEntry, now time.Time) error {
 	// A key rotation also locks out the old key, and has a low daily limit of its own.
-	if slices.Contains(routineActions, attempt.Action) || attempt.Action == "user.rotate" {
+	if slices.Contains(routineActions, attempt.Action) || isNeutral(attempt.Action) || attempt.Action == "user.rotate" {
 		return nil
 	}
 
@@ -58,12 +59,12 @@ func (w *Writer) admitLocked(e bus.AuditEntry, now time.Time) (mustWrite bool, e
 	if !w.failing && w.foldRepeatedAttemptLocked(e, now) {
 		return false, nil
 	}
-	w.chargeLocked(e.Actor, now)
+	w.chargeLocked(e, now)
 	return true, nil
 }
 
 func attemptKey(e bus.AuditEntry) repeatKey {
-	return repeatKey{kind: e.Kind, action: e.Action, actor: e.Actor, user: e.User, room: e.Room, detail: e.Detail}
+	return repeatKey{kind: e.Kind, action: e.Action, actor: e.Actor, user: e.User, room: e.Room, account: e.Account, detail: e.Detail}
 }
 
 // foldRepeatedAttemptLocked counts attempt and returns true if the log already has the same attempt many times from
@@ -93,16 +94,22 @@ func (w *Writer) countStoredAttempt(attempt bus.AuditEntry) {
 	}
 }
 
-// chargeLocked takes one entry from actor's quota, even if that leaves a debt. The caller must hold w.mu.
-func (w *Writer) chargeLocked(actor string, now time.Time) {
-	bucket := w.bucketLocked(actor, now)
+// chargeLocked takes the cost of e from its actor's quota, even if that leaves a debt. The caller must hold w.mu.
+func (w *Writer) chargeLocked(e bus.AuditEntry, now time.Time) {
+	bucket := w.bucketLocked(e.Actor, now)
 	if bucket == nil {
 		return
 	}
 
 	factor := 1
 	if w.cfg.QuotaFactor != nil {
-		factor = max(factor, w.cfg.QuotaFactor(actor))
+		factor = max(factor, w.cfg.QuotaFactor(e.Actor))
 	}
-	bucket.tokens -= 1 / float64(factor)
+	bucket.tokens -= quotaCost(e) / float64(factor)
+}
+
+// quotaCost returns how many entries e counts as: one for each usualEntrySize bytes, and at least one.
+func quotaCost(e bus.AuditEntry) float64 {
+	encoded, _ := json.Marshal(e) // never fails: sanitizeEntry has made texts and time representable
+	return max(1, float64(len(encoded))/usualEntrySize)
 }

@@ -26,7 +26,13 @@ func newIdleWriter() *idleWriter {
 
 // change records a change with that result, and returns how many entries it has added to both streams together.
 func (w *idleWriter) change(actor, action, result string) (entries int, err error) {
-	e := bus.AuditEntry{Kind: bus.AuditAttempt, Action: action, Actor: actor, User: "UBOB"}
+	return w.changeWith(bus.AuditEntry{Action: action, Actor: actor, User: "UBOB", Result: result})
+}
+
+// changeWith is like change, for the change that has this outcome.
+func (w *idleWriter) changeWith(outcome bus.AuditEntry) (entries int, err error) {
+	e := outcome
+	e.Kind, e.Result, e.Detail = bus.AuditAttempt, "", ""
 	if isGrantAttempt(e) {
 		if err := w.checkRoomForOutcome(e, w.now); err != nil {
 			return 0, err
@@ -40,8 +46,8 @@ func (w *idleWriter) change(actor, action, result string) (entries int, err erro
 		entries++
 	}
 
-	e.Kind, e.Result = bus.AuditOutcome, result
-	w.RecordAsync(e)
+	outcome.Kind = bus.AuditOutcome
+	w.RecordAsync(outcome)
 	entries += len(w.queue) + len(w.accessWriter.queue)
 	w.queue, w.queuedAsync, w.accessWriter.queue, w.accessWriter.queuedAsync = nil, 0, nil, 0
 	return entries, nil

@@ -68,6 +68,7 @@ type query struct {
 	users, actors []string // nkeys; nil: anybody
 	cursor        cursor   // exclusive
 	stream        auditStream
+	isForOwner    bool // only the entries that an owner of Account may read
 }
 
 // newQuery parses an audit query. It selects the stream, parses the cursor, and resolves the user and the actor to
@@ -105,6 +106,7 @@ func (q *query) matches(e *bus.AuditEntry) bool {
 		q.actors != nil && !slices.Contains(q.actors, e.Actor),
 		q.Kind != "" && !isOfKind(e, q.Kind),
 		q.Account != "" && !e.IsAboutAccount(q.Account),
+		q.isForOwner && !isVisibleToOwners(*e, q.Account),
 		q.Result != "" && e.Result != q.Result,
 		q.Room != "" && e.Room != q.Room,
 		e.At.Before(q.Since),
@@ -178,9 +180,15 @@ func (q *query) forEachRecord(m stream.Message, visit func(bus.AuditRecord) bool
 // of this package are safe for concurrent use.
 func Read(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, keys KeyResolver) (records []bus.AuditRecord, next string, err error) {
 	q, err := newQuery(wanted, keys)
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, "", err
+	}
+	return readPage(ctx, nc, q)
+}
+
+// readPage returns a page of the entries that match q, and the cursor for the next page.
+func readPage(ctx context.Context, nc *nats.Conn, q query) (records []bus.AuditRecord, next string, err error) {
+	switch {
 	case q.Limit < 0 || q.Limit > maxPageSize:
 		return nil, "", bus.E(bus.Invalid, "the page size for the audit log must be 1 to %d entries, not %d", maxPageSize, q.Limit)
 	case q.Limit == 0:

@@ -43,6 +43,8 @@ type Config struct {
 	// QuotaFactor returns how many times the usual number of access changes an actor may make. It must not block. If it is
 	// nil or returns 0, the factor is 1.
 	QuotaFactor func(nkey string) int
+	// Home returns the account of an actor who is a home user, and otherwise "". It must not block, and may be nil.
+	Home func(nkey string) bus.AppAccount
 }
 
 // Writer appends one service instance's entries to the audit stream, as a hash-linked chain of blocks: see
@@ -70,7 +72,7 @@ type Writer struct {
 	asyncPendingSince time.Time // since when an asynchronous entry, or the count of lost entries, has been waiting
 	dropped           uint64    // lost entries that no block has counted yet
 	repeatCounters    map[repeatKey]*repeatCounter
-	quotas            map[string]*tokenBucket // rate limit of each actor
+	quotas            map[string]*tokenBucket // by quotaHolder
 	lastSweep         time.Time
 	failing           bool                // the latest write has failed, so Record doesn't suppress repeats
 	pendingHeads      map[string]blockRef // heads for the next checkpoint; nil: none is due
@@ -258,7 +260,7 @@ func (w *Writer) RecordAsync(e bus.AuditEntry) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if isEssential(e) {
-		w.chargeLocked(e.Actor, now)
+		w.chargeLocked(e, now)
 	} else if w.suppressLocked(e, now) {
 		return
 	}

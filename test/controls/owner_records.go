@@ -1,0 +1,30 @@
+package controls
+
+// ownerRecordControls has the controls for what the audit log and restores do about the owners of accounts.
+var ownerRecordControls = []Control{
+	{
+		"owner-audit-by-field", "an owner reads the audit entries that merely mention their account",
+		[]Edit{{"internal/control/audit/owners.go", `if account == "" || e.Account != account {`, "if false {"}},
+		[]Test{{Dir: "internal/control/audit", Name: "TestOwnersReadOnlyTheirAccountsChanges", WantMessage: "a mention in the detail is visible"}},
+	},
+	{
+		"owner-audit-since", "an owner reads the audit entries of an earlier account with the same name",
+		[]Edit{{"internal/control/audit/owners.go", "if wanted.Since.Before(ownerSince) {", "if false {"}},
+		[]Test{{Dir: "internal/control/audit", Name: "TestOwnersReadOnlyTheirAccountsChanges", WantMessage: "before appointment is visible"}},
+	},
+	{
+		"owner-audit-kick", "an owner who has used up their quota closes connections without an audit entry",
+		[]Edit{{"internal/control/audit/actions.go", "return e.Action == ConnectionKick && ", "return false && "}},
+		[]Test{{Dir: "internal/control/audit", Name: "TestOwnersChangeIsRecordedOrRejected", WantMessage: "connection.kick 0"}},
+	},
+	{
+		"owner-audit-long-entries", "an owner pushes other entries out of the audit log with long grants",
+		[]Edit{{"internal/control/audit/grants.go", "bucket.tokens -= quotaCost(e) /", "bucket.tokens -= 1 /"}},
+		[]Test{{Dir: "internal/control/audit", Name: "TestLongEntriesCostMoreQuota"}},
+	},
+	{
+		"owner-audit-shared-quota", "an owner multiplies their audit quota by creating users",
+		[]Edit{{"internal/control/audit/fold.go", "holder := w.quotaHolder(actor)", "holder := actor"}},
+		[]Test{{Dir: "internal/control/audit", Name: "TestHomeUsersShareOneQuota"}},
+	},
+}
