@@ -192,7 +192,8 @@ func (g NextGrant) String() string {
 	return text
 }
 
-// GrantQuery selects grants for application accounts. Users who aren't admins get only their own grants.
+// GrantQuery selects grants for application accounts. Admins and auditors get every user's. Other callers get their
+// own, unless they have full or read-only access to Account.
 type GrantQuery struct {
 	Account AppAccount
 	User    string

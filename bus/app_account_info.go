@@ -24,7 +24,8 @@ type AppAccountInfo struct {
 	MissingOn []string         `json:"missing_on" doc:"Nodes whose nats-server doesn't have this account, although another node's does."`
 	Limits    AppAccountLimits `json:"limits"`
 	Usage     AppAccountLimits `json:"usage" doc:"How much of each of its resource limits the account is using. For consumers, this is the count on the stream that has the most."`
-	Users     int              `json:"users" doc:"The number of users who have access to the account. If the request has the user parameter, only that user is counted. Unless you are an admin or auditor, only you are."`
+	Users     int              `json:"users" doc:"The number of users who have access to the account. If the request has the user parameter, only that user is counted. Otherwise, only you are unless all_users is true."`
+	AllUsers  bool             `json:"all_users,omitempty" doc:"True if users counts everyone, which requires the admin or auditor role, or full or read-only access to the account. You can then list everyone's grants, tokens and workload logins in this account too."`
 	Streams   []AppStream      `json:"streams"`
 	// Reservations is about ten seconds old. It is nil if a node has not reported its part, and with direct access.
 	Reservations *AppReservations `json:"reservations,omitempty" doc:"The disk space and memory that the account's streams reserve with max_bytes, as of about ten seconds ago. Not available if any node's statistics are missing."`

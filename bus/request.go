@@ -10,6 +10,7 @@ import "time"
 type UserQuery struct {
 	Status Status
 	Role   Role
+	Prefix string // the start of the username
 	After  string // cursor: the next value of the previous page
 	Limit  int    // largest number of entries in the page, at most 500; 0 means 100
 }

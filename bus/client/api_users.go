@@ -38,16 +38,6 @@ func (c *Client) SetEncryptionKey(ctx context.Context, k bus.EncryptionKey) (bus
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPut, pathOf("/v1/me/encryption-key"), k)
 }
 
-// Users returns one page of users, sorted by key. To get the following page, call it again with q.After set to next. On
-// the last page, next is empty. Only admins may call it.
-func (c *Client) Users(ctx context.Context, q bus.UserQuery) (users []bus.UserInfo, next string, err error) {
-	out, err := getJSON[struct {
-		Users []bus.UserInfo
-		Next  string
-	}](ctx, c, pathOf("/v1/users").withQuery("status", q.Status, "role", q.Role, "after", q.After, "limit", q.Limit))
-	return out.Users, out.Next, err
-}
-
 // AllUsers returns all users that match q, from all pages. Only admins may call it.
 func (c *Client) AllUsers(ctx context.Context, q bus.UserQuery) ([]bus.UserInfo, error) {
 	q.Limit = cmp.Or(q.Limit, maxPageSize)

@@ -53,14 +53,7 @@ func issuerPath(name bus.IssuerName) apiPath {
 // WorkloadLogins returns a machine user's workload logins (see [Client.SetWorkloadLogin]), including inactive ones.
 // Admins can leave user empty to list them for all machine users.
 func (c *Client) WorkloadLogins(ctx context.Context, user string) ([]bus.WorkloadInfo, error) {
-	after := ""
-	return readAllPages(&after, func() ([]bus.WorkloadInfo, string, error) {
-		out, err := getJSON[struct {
-			Logins []bus.WorkloadInfo `json:"workload_logins"`
-			Next   string
-		}](ctx, c, pathOf("/v1/workloads").withQuery("user", user, "after", after))
-		return out.Logins, out.Next, err
-	})
+	return c.FindWorkloadLogins(ctx, bus.WorkloadQuery{User: user})
 }
 
 // SetWorkloadLogin creates a workload login: a rule that lets an application log in as a machine user with a token from

@@ -52,6 +52,10 @@ const (
 // from storing the request's nonce.
 const ProcessIDHeader = "Unibus-Run"
 
+// MaxKeysPerQuery is the largest number of users' keys in a query parameter. It keeps the URL below 8 KB, the limit of
+// many proxies.
+const MaxKeysPerQuery = 100
+
 // MaxBatch is the largest number of requests in one batch.
 const MaxBatch = 64
 

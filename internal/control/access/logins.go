@@ -145,7 +145,7 @@ func (s State) TokenHolder(id string) (record.User, bool) {
 func (s State) UsersWithLogins() (users []record.User) {
 	users = slices.Grow(users, s.table.withLogins.Len())
 	for e := range withPrefix(s.table.withLogins, "") {
-		if e.user.RotatedTo == nil && e.user.Becomes == "" { // Becomes is set while a rotation is unfinished
+		if isCurrentKey(e.user) {
 			users = append(users, *e.user)
 		}
 	}
@@ -157,6 +157,7 @@ func (t *Table) indexLogins(e *entry, op indexOp) {
 	add := op == addToIndex
 	if e.user.Grants != nil || e.user.Tokens != nil || e.user.Workloads != nil {
 		setIf(t.withLogins, e.key, e, add)
+		t.indexAccounts(e, op)
 	}
 	for _, token := range e.user.LoginTokens() {
 		setIf(t.tokens, token.ID, e, add)

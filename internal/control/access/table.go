@@ -20,29 +20,30 @@ import (
 // immutable: its single writer continues with a Clone.
 type Table struct {
 	retain            Keep
-	records           index[*entry]      // all records by key
-	memberships       index[*entry]      // memberships by user and room, unreadable and deleted ones too
-	usersByHandle     index[*entry]      // users by username and key: several keys share a username after a rotation
-	hooks             index[*entry]      // by room and key; revoked ones too
-	secrets           index[bus.UserKey] // hooks by the hash of a secret
-	temporaryByExpiry index[*entry]      // temporary memberships by expiry, including expired ones
-	unreadable        index[*entry]      // unreadable records by key
-	temporaryByKey    index[*entry]      // temporary memberships by key
-	invited           index[*entry]      // invitations by key
-	owners            index[*entry]      // memberships with the role owner, now or after their expiry, by key
-	permanentCount    index[int]         // the number of present members without an expiry, by room
-	accounts          index[*entry]      // users with an SSO account by subject, username and key
-	rotations         index[*entry]      // users whose key replaces another, by the old key, username and new key
-	enrolled          index[*entry]      // users of reusable invites by invite and key
-	inviteUses        index[int]         // the number of usernames that each reusable invite has created
-	withLogins        index[*entry]      // users with account grants, login tokens or workload logins, by key
-	tokens            index[*entry]      // users by the ID of each of their login tokens
-	audiences         index[*entry]      // users by the audience of each of their workload logins, and key
-	sharedFields      *sharedFieldsCache // a pointer, so that a Table stays comparable
-	copying           *sync.Mutex        // held while the indexes are copied, which writes to the originals too
-	newestUserSeq     uint64             // sequence of the newest record of a user
-	newest            *entry             // the most recently written record
-	revisionSum       uint64             // sum of the revisions of all keys; it never decreases
+	records           index[*entry]              // all records by key
+	memberships       index[*entry]              // memberships by user and room, unreadable and deleted ones too
+	usersByHandle     index[*entry]              // users by username and key: several keys share a username after a rotation
+	hooks             index[*entry]              // by room and key; revoked ones too
+	secrets           index[bus.UserKey]         // hooks by the hash of a secret
+	temporaryByExpiry index[*entry]              // temporary memberships by expiry, including expired ones
+	unreadable        index[*entry]              // unreadable records by key
+	temporaryByKey    index[*entry]              // temporary memberships by key
+	invited           index[*entry]              // invitations by key
+	owners            index[*entry]              // memberships with the role owner, now or after their expiry, by key
+	permanentCount    index[int]                 // the number of present members without an expiry, by room
+	accounts          index[*entry]              // users with an SSO account by subject, username and key
+	rotations         index[*entry]              // users whose key replaces another, by the old key, username and new key
+	enrolled          index[*entry]              // users of reusable invites by invite and key
+	inviteUses        index[int]                 // the number of usernames that each reusable invite has created
+	withLogins        index[*entry]              // users with account grants, login tokens or workload logins, by key
+	tokens            index[*entry]              // users by the ID of each of their login tokens
+	audiences         index[*entry]              // users by the audience of each of their workload logins, and key
+	usersByAccount    *btree.BTreeG[accountUser] // the users of withLogins by application account and key
+	sharedFields      *sharedFieldsCache         // a pointer, so that a Table stays comparable
+	copying           *sync.Mutex                // held while the indexes are copied, which writes to the originals too
+	newestUserSeq     uint64                     // sequence of the newest record of a user
+	newest            *entry                     // the most recently written record
+	revisionSum       uint64                     // sum of the revisions of all keys; it never decreases
 }
 
 // Keep selects optional data that a Table retains, beyond what decisions need.
@@ -57,8 +58,10 @@ type Keep struct {
 // index is a sorted copy-on-write map.
 type index[V any] = *btree.Map[string, V]
 
-// newIndex returns an index with small B-tree nodes, because each change copies the nodes on its path.
-func newIndex[V any]() index[V] { return btree.NewMap[string, V](8) }
+// indexDegree keeps B-tree nodes small, because each change copies the nodes on its path.
+const indexDegree = 8
+
+func newIndex[V any]() index[V] { return btree.NewMap[string, V](indexDegree) }
 
 // entry is the newest record of a key, in decoded form. At most one of user, room, member, sso, invite and issuer is set. None
 // is set if the record was deleted or is unreadable.
@@ -104,7 +107,7 @@ func NewTable(keep Keep) *Table {
 		temporaryByKey: newIndex[*entry](), owners: newIndex[*entry](), invited: newIndex[*entry](),
 		permanentCount: newIndex[int](), accounts: newIndex[*entry](),
 		rotations: newIndex[*entry](), sharedFields: &sharedFieldsCache{}, copying: &sync.Mutex{}, enrolled: newIndex[*entry](), inviteUses: newIndex[int](),
-		withLogins: newIndex[*entry](), tokens: newIndex[*entry](), audiences: newIndex[*entry](),
+		withLogins: newIndex[*entry](), tokens: newIndex[*entry](), audiences: newIndex[*entry](), usersByAccount: newAccountIndex(),
 	}
 }
 
@@ -133,6 +136,7 @@ func (t *Table) Clone() *Table {
 	c.withLogins = t.withLogins.Copy()
 	c.tokens = t.tokens.Copy()
 	c.audiences = t.audiences.Copy()
+	c.usersByAccount = t.usersByAccount.Copy()
 	return &c
 }
 

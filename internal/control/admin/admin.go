@@ -18,6 +18,8 @@ import (
 // Change.Already is true, and the call confirms it again.
 type Admin interface {
 	AllUsers(ctx context.Context, q bus.UserQuery) ([]bus.UserInfo, error)
+	// UsersByKey returns the users with these keys, and any other keys that have the same usernames.
+	UsersByKey(ctx context.Context, keys []bus.UserKey) ([]bus.UserInfo, error)
 	User(ctx context.Context, user string) (bus.UserDetail, error)
 	AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle, role bus.Role) (bus.Change, error)
 	PatchUser(ctx context.Context, user string, p bus.UserPatch) (bus.Change, error)

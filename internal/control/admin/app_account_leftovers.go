@@ -19,7 +19,7 @@ func (l *Live) RecordsOfAccounts(ctx context.Context, names []bus.AppAccount) ([
 	if err != nil {
 		return nil, err
 	}
-	all := l.collectLeftovers()
+	all := l.collectLeftovers(func(account bus.AppAccount) bool { return slices.Contains(names, account) })
 	for _, invite := range invites {
 		all.addPersonalInvite(invite, l.Now())
 	}
@@ -48,9 +48,10 @@ func (l *Live) LeftoversOfNewAccounts(ctx context.Context, names []bus.AppAccoun
 	return found, err
 }
 
-// collectLeftovers returns, for each application account, the grants, tokens, reusable invites and other records that
-// refer to it, whether or not a server has the account. They would be left over if the account were removed.
-func (l *Live) collectLeftovers() leftoverSet {
+// collectLeftovers returns the grants, tokens, reusable invites and other records that refer to each application account
+// for which includes is true, whether or not a server has the account. They would be left over if the account were
+// removed. The caller must ignore the entries for other accounts, which are incomplete.
+func (l *Live) collectLeftovers(includes func(bus.AppAccount) bool) leftoverSet {
 	state := l.View.State()
 	leftovers := leftoverSet{}
 	sso, _ := access.SSO(state)
@@ -65,25 +66,31 @@ func (l *Live) collectLeftovers() leftoverSet {
 	for invite := range access.ReusableInvites(state) {
 		leftovers.addInvite(state, invite)
 	}
-	for _, u := range state.UsersWithLogins() {
-		leftovers.addUser(state, u)
-	}
-	for _, w := range state.WorkloadLogins() {
-		if w.Ended == "" { // Ended says why a login no longer works
-			leftovers.entry(w.Account).Workloads = append(leftovers.entry(w.Account).Workloads, w.Name+" of "+string(w.Handle))
-		}
-	}
 
+	isAdded := map[bus.UserKey]bool{}
+	for _, account := range access.NamedAccounts(state) {
+		if !includes(account) {
+			continue
+		}
+		for u := range access.UsersOfAccount(state, account) {
+			if !isAdded[u.Key] {
+				isAdded[u.Key] = true
+				leftovers.addUser(state, u)
+			}
+		}
+		leftovers.addWorkloadLogins(state, account)
+	}
 	return leftovers
 }
 
 // undeclaredLeftovers returns the records that refer to application accounts which list doesn't show as declared on the
 // servers. If onlyAccount is not empty, it returns just that account's records.
 func (l *Live) undeclaredLeftovers(list bus.AppAccountList, onlyAccount bus.AppAccount) []bus.AppAccountLeftovers {
-	return slices.DeleteFunc(l.collectLeftovers().sorted(), func(leftovers bus.AppAccountLeftovers) bool {
-		isDeclared := slices.ContainsFunc(list.Accounts, func(a bus.AppAccountInfo) bool { return a.Name == leftovers.Account && a.Declared })
-		return isDeclared || (onlyAccount != "" && leftovers.Account != onlyAccount)
-	})
+	includes := func(account bus.AppAccount) bool {
+		isDeclared := slices.ContainsFunc(list.Accounts, func(a bus.AppAccountInfo) bool { return a.Name == account && a.Declared })
+		return !isDeclared && (onlyAccount == "" || account == onlyAccount)
+	}
+	return slices.DeleteFunc(l.collectLeftovers(includes).sorted(), func(left bus.AppAccountLeftovers) bool { return !includes(left.Account) })
 }
 
 // leftoverSet collects the records that refer to each application account.
@@ -138,7 +145,7 @@ func (s leftoverSet) addUser(state access.State, u record.User) {
 	}
 
 	// GrantInfos omits a group's grant that has run out, although the user's tokens can work again with the next one.
-	for _, account := range accountsNamedBy(u) {
+	for _, account := range access.AccountsNamedBy(u) {
 		if !slices.ContainsFunc(grants, func(g bus.GrantInfo) bool { return g.Account == account }) {
 			s.entry(account).EndedGrants = append(s.entry(account).EndedGrants, u.Handle)
 		}
@@ -156,22 +163,14 @@ func (s leftoverSet) addUser(state access.State, u record.User) {
 	}
 }
 
-// accountsNamedBy returns the application accounts of u's stored grants, login tokens and workload logins, including
-// those that don't work now.
-func accountsNamedBy(u record.User) (accounts []bus.AppAccount) {
-	for _, g := range u.AccountGrants() {
-		accounts = append(accounts, g.Account)
-	}
-	for _, t := range u.LoginTokens() {
-		if t.Account != "" {
-			accounts = append(accounts, t.Account)
+// addWorkloadLogins adds the account's workload logins that still work to its entry.
+func (s leftoverSet) addWorkloadLogins(state access.State, account bus.AppAccount) {
+	logins, _, _ := access.ListWorkloadLogins(state, bus.WorkloadQuery{Account: account}, access.Page{}) // only a query for a user can fail
+	for _, w := range logins {
+		if w.Ended == "" { // Ended says why a login no longer works
+			s.entry(account).Workloads = append(s.entry(account).Workloads, w.Name+" of "+string(w.Handle))
 		}
 	}
-	for _, w := range u.WorkloadLogins() {
-		accounts = append(accounts, w.Account)
-	}
-	slices.Sort(accounts)
-	return slices.Compact(accounts)
 }
 
 // sorted returns the entries ordered by account, with each of their lists sorted too.

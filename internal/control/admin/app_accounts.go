@@ -10,20 +10,16 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/natsd/sys"
 )
 
 // AppAccounts returns the application accounts that q selects: those that a server has, and those that no server has
 // but that users still have grants for.
 func (l *Live) AppAccounts(ctx context.Context, q bus.AppAccountQuery) (bus.AppAccountList, error) {
-	// Count each account's users.
-	grants, err := l.Grants(ctx, bus.GrantQuery{Account: q.Account, User: q.User})
+	userCounts, err := countUsers(l.View.State(), q)
 	if err != nil {
 		return bus.AppAccountList{}, err
-	}
-	userCounts := map[bus.AppAccount]int{}
-	for _, g := range grants {
-		userCounts[g.Account]++
 	}
 
 	// Ask the servers for their accounts.
@@ -50,9 +46,35 @@ func (l *Live) AppAccounts(ctx context.Context, q bus.AppAccountQuery) (bus.AppA
 	slices.SortFunc(list.Accounts, func(a, b bus.AppAccountInfo) int { return cmp.Compare(a.Name, b.Name) })
 
 	if q.User == "" {
+		for i := range list.Accounts {
+			list.Accounts[i].AllUsers = true
+		}
 		list.Leftovers = l.undeclaredLeftovers(list, q.Account)
 	}
 	return list, nil
+}
+
+// countUsers returns the number of users that q selects in each application account that has any.
+func countUsers(state access.State, q bus.AppAccountQuery) (map[bus.AppAccount]int, error) {
+	counts := map[bus.AppAccount]int{}
+	if q.User != "" {
+		grants, _, err := access.ListGrants(state, bus.GrantQuery{Account: q.Account, User: q.User}, access.Page{})
+		for _, g := range grants {
+			counts[g.Account] = 1
+		}
+		return counts, err
+	}
+
+	accounts := []bus.AppAccount{q.Account}
+	if q.Account == "" {
+		accounts = access.NamedAccounts(state)
+	}
+	for _, account := range accounts {
+		if count := access.CountAccountUsers(state, account); count > 0 {
+			counts[account] = count
+		}
+	}
+	return counts, nil
 }
 
 func errNoAccountsListed() error {

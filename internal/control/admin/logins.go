@@ -109,43 +109,6 @@ func (l *Live) changeLogins(
 	return l.recordChange(ctx, action, entry, func() (change.Result, error) { return do(u.Key) })
 }
 
-// Grants returns the grants for application accounts that q selects, sorted by the user's key and the account. Revoked
-// users and ended grants are included only if q.All is set.
-func (l *Live) Grants(_ context.Context, q bus.GrantQuery) ([]bus.GrantInfo, error) {
-	state := l.View.State()
-	users, err := usersWithLogins(state, q.User)
-
-	scope := access.CurrentGrants
-	if q.All {
-		scope = access.CurrentAndEndedGrants
-	}
-
-	grants := []bus.GrantInfo{}
-	for _, u := range users {
-		if u.Status == bus.Revoked && !q.All {
-			continue
-		}
-		for _, g := range access.GrantInfos(u, state.Now, scope) {
-			if q.Account == "" || g.Account == q.Account {
-				grants = append(grants, g)
-			}
-		}
-	}
-	return grants, err
-}
-
-// usersWithLogins returns the given user or, if user is empty, all users who may have grants or login tokens.
-func usersWithLogins(state access.State, user string) ([]record.User, error) {
-	if user == "" {
-		return state.UsersWithLogins(), nil
-	}
-	u, _, err := state.Find(user)
-	if err != nil {
-		return nil, err
-	}
-	return []record.User{u}, nil
-}
-
 // CreateLoginToken creates a login token for a user. Its secret is returned only once.
 func (l *Live) CreateLoginToken(ctx context.Context, user string, request bus.NewLoginToken) (created bus.LoginTokenCreated, err error) {
 	// Describe the token for the audit log.
@@ -195,20 +158,4 @@ func (l *Live) RevokeLoginToken(ctx context.Context, id string) (bus.Change, err
 	return l.changeLogins(ctx, audit.TokenRevoke, owner.Key.NKey(), token.Account, detail, func(k bus.UserKey) (change.Result, error) {
 		return l.Store.RevokeLoginToken(ctx, k, id)
 	})
-}
-
-// LoginTokens returns the login tokens of a user, or of all users if user is empty, including those that no longer
-// work. They are sorted by the user's key, and then by age. It doesn't report when a token was last used, which only
-// the membership services know.
-func (l *Live) LoginTokens(_ context.Context, user string) ([]bus.LoginTokenInfo, error) {
-	state := l.View.State()
-	users, err := usersWithLogins(state, user)
-
-	tokens := []bus.LoginTokenInfo{}
-	for _, u := range users {
-		for _, t := range u.LoginTokens() {
-			tokens = append(tokens, access.TokenInfo(u, t, state.Now))
-		}
-	}
-	return tokens, err
 }

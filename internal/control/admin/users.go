@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -40,38 +39,6 @@ func paginate[T any](sorted []T, limit int, cursor string, name func(T) string) 
 }
 
 var errInvalidCursor = bus.E(bus.Invalid, "the \"after\" parameter isn't a valid page cursor")
-
-// Users returns one page of users, sorted by key. next is the cursor for the next
-// page, and is empty at the end.
-func (l *Live) Users(_ context.Context, q bus.UserQuery) (users []bus.UserInfo, next string, err error) {
-	if q.After != "" {
-		if _, err := bus.ParseUserKey(q.After); err != nil {
-			return nil, "", errInvalidCursor
-		}
-	}
-
-	users = []bus.UserInfo{}
-	limit := cmp.Or(q.Limit, defaultPageSize)
-	state := l.View.State()
-	for u := range access.UsersAfter(state, q.After) {
-		info := state.UserInfo(u)
-		if (q.Status != "" && info.Status != q.Status) || (q.Role != "" && info.Role != q.Role) {
-			continue
-		}
-		if len(users) == limit {
-			return users, users[limit-1].SignPub.Hex(), nil
-		}
-		users = append(users, info)
-	}
-	return users, "", nil
-}
-
-// AllUsers returns all users that q selects, without pages.
-func (l *Live) AllUsers(ctx context.Context, q bus.UserQuery) ([]bus.UserInfo, error) {
-	q.Limit = math.MaxInt
-	users, _, err := l.Users(ctx, q)
-	return users, err
-}
 
 // User returns one user with their rooms.
 func (l *Live) User(_ context.Context, user string) (bus.UserDetail, error) {

@@ -3,7 +3,6 @@ package admin
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 
 	"unibus.internal/bus"
@@ -58,18 +57,6 @@ func (l *Live) RemoveIssuer(ctx context.Context, name bus.IssuerName) (bus.Chang
 	return l.Change(ctx, audit.IssuerRemove, bus.AuditEntry{Detail: fmt.Sprintf("issuer %.32s", name)}, func() (change.Result, error) {
 		return l.Store.RemoveIssuer(ctx, name)
 	})
-}
-
-// WorkloadLogins returns the workload logins of a machine user, or of all users if user is empty, including those that
-// have ended. They are sorted by the user's key, and then by name.
-func (l *Live) WorkloadLogins(_ context.Context, user string) ([]bus.WorkloadInfo, error) {
-	state := l.View.State()
-	logins := append([]bus.WorkloadInfo{}, state.WorkloadLogins()...)
-	if user == "" {
-		return logins, nil
-	}
-	u, _, err := state.Find(user)
-	return slices.DeleteFunc(logins, func(w bus.WorkloadInfo) bool { return w.NKey != u.Key.NKey() }), err
 }
 
 // SetWorkloadLogin gives a machine user a workload login, which lets pods or jobs connect as that user with their

@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/apibody"
+	"unibus.internal/internal/control/access"
 	"unibus.internal/services/membership/internal/api/route"
 )
 
@@ -17,11 +18,14 @@ type appAccountsQuery struct {
 func (q *appAccountsQuery) target(c *caller) target { return (&loginsQuery{User: q.User}).target(c) }
 
 // listAppAccounts returns the application accounts that match the query, with their reserved storage and any warnings
-// about what they share with other accounts. It omits the streams of accounts whose statistics the caller may not see.
+// about what they share with other accounts. If the caller may not see an account's statistics, it omits the streams
+// and counts no other users.
 func (a *api) listAppAccounts(ctx context.Context, c *caller, in *appAccountsQuery) (bus.AppAccountList, error) {
-	// Admins and auditors may filter by any user, or by none. For anyone else, the user method returns the caller. (It
-	// is borrowed from the query for logins, which has the same rule.)
-	list, err := c.admin.AppAccounts(ctx, bus.AppAccountQuery{Account: in.Account, User: (&loginsQuery{User: in.User}).user(c)})
+	user := string(in.User)
+	if !c.isAdminOrAuditor() {
+		user = c.key.NKey()
+	}
+	list, err := c.admin.AppAccounts(ctx, bus.AppAccountQuery{Account: in.Account, User: user})
 
 	// Add details; err is checked afterwards. account is a copy, but its Shares slice and Leaves pointer are shared
 	// with list, so changes through them take effect.
@@ -45,8 +49,12 @@ func (a *api) listAppAccounts(ctx context.Context, c *caller, in *appAccountsQue
 
 	isVisible := c.statsVisibility()
 	for i := range list.Accounts {
-		if !isVisible(list.Accounts[i].Name) {
-			list.Accounts[i].Streams = []bus.AppStream{}
+		switch account := &list.Accounts[i]; {
+		case !isVisible(account.Name):
+			account.Streams = []bus.AppStream{}
+		case in.User == "":
+			account.Users = access.CountAccountUsers(c.state, account.Name)
+			account.AllUsers = true
 		}
 	}
 	return list, nil
@@ -64,7 +72,7 @@ func dropIndirectWarnings(shares []bus.AppShareInfo) {
 func appAccountOperations() []operation {
 	// shop is the example response for the API documentation.
 	shop := bus.AppAccountInfo{
-		Name: "shop", Declared: true, MissingOn: []string{}, Users: 2,
+		Name: "shop", Declared: true, MissingOn: []string{}, Users: 2, AllUsers: true,
 		Limits: bus.AppAccountLimits{Disk: 1 << 30, Memory: 32 << 20, Streams: 20, Consumers: 50, Connections: 500},
 		Usage:  bus.AppAccountLimits{Disk: 3 << 20, Streams: 1, Consumers: 2, Connections: 4},
 		Streams: []bus.AppStream{
@@ -79,7 +87,7 @@ func appAccountOperations() []operation {
 		queryOperation(route.Spec{
 			ID: "listAppAccounts", Method: http.MethodGet, Path: "/v1/app-accounts", Tag: "cluster", Summary: "List the application accounts",
 			Detail: "These are the NATS accounts that your applications use. Admins and auditors see every account. Other " +
-				"users see the accounts that they can access, but only see the streams of those in which they have " +
+				"users see the accounts that they can access, but only see the streams and other users of those in which they have " +
 				"unrestricted or read-only permissions. If a node doesn't respond, it is listed in `missing`, and the counts " +
 				"exclude its connections and any streams stored only on it.",
 			Response: bus.AppAccountList{Accounts: []bus.AppAccountInfo{shop}, Missing: []string{}},

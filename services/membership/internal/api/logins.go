@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 	"net/http"
-	"slices"
 	"time"
 
 	"unibus.internal/bus"
@@ -14,10 +13,6 @@ import (
 	"unibus.internal/services/membership/internal/api/route"
 	"unibus.internal/services/membership/internal/api/schema"
 )
-
-// loginsPerPage is the number of grants or login tokens in a page. A page may have more, so that no user's entries are
-// split.
-const loginsPerPage = 500
 
 type grantPath struct {
 	userPath
@@ -49,72 +44,6 @@ func (a *api) revokeAccount(ctx context.Context, c *caller, in *grantPath) (bus.
 	return c.admin.RevokeAccount(ctx, in.Account, string(in.User))
 }
 
-// loginsQuery selects a page of the grants or login tokens of one user, or of all.
-type loginsQuery struct {
-	User  apibody.UserName  `query:"user" doc:"Only list this user's items. By default, admins and auditors get every user's, and other callers get their own."`
-	After apibody.PublicKey `query:"after" doc:"The pagination cursor. To get the next page, pass the value of next from the previous response."`
-}
-
-func (q *loginsQuery) target(c *caller) target {
-	if q.User == "" {
-		return target{user: c.key}
-	}
-	return target{user: c.lookupUserKey(q.User, "")}
-}
-
-// user returns the user whose entries are listed, or "" for all users. Callers other than admins and auditors get only
-// their own.
-func (q *loginsQuery) user(c *caller) string {
-	if !c.isAdminOrAuditor() {
-		return c.key.NKey()
-	}
-	return string(q.User)
-}
-
-// pageByUser returns one page of a list that is sorted by user key, starting after the user whose key is after. A page
-// has at least loginsPerPage items unless it is the last, and never splits one user's items. next is the cursor for the
-// following page, or "" if there is none. nkeyOf returns the key of an item's user.
-func pageByUser[T any](sorted []T, after apibody.PublicKey, nkeyOf func(T) string) (page []T, next string, err error) {
-	if after != "" {
-		last, err := bus.ParseUserKey(string(after))
-		if err != nil {
-			return nil, "", err
-		}
-		sorted = slices.DeleteFunc(sorted, func(item T) bool {
-			k, _ := bus.ParseUserKey(nkeyOf(item))
-			return slices.Compare(k[:], last[:]) <= 0
-		})
-	}
-
-	// End the page at the first boundary between two users.
-	for end := loginsPerPage; end < len(sorted); end++ {
-		if nkeyOf(sorted[end]) != nkeyOf(sorted[end-1]) {
-			return sorted[:end], nkeyOf(sorted[end-1]), nil
-		}
-	}
-	return sorted, "", nil
-}
-
-type listGrantsQuery struct {
-	loginsQuery
-	Account bus.AppAccount `query:"app_account"`
-	All     bool           `query:"all" doc:"Also list the last grant of each user who no longer has access to an account."`
-}
-
-type grantsAnswer struct {
-	Grants []bus.GrantInfo `json:"grants"`
-	Next   string          `json:"next" doc:"The cursor for the next page. Pass it as the after parameter. Empty on the last page."`
-}
-
-func (a *api) listGrants(ctx context.Context, c *caller, in *listGrantsQuery) (grantsAnswer, error) {
-	all, err := c.admin.Grants(ctx, bus.GrantQuery{Account: in.Account, User: in.user(c), All: in.All})
-	if err != nil {
-		return grantsAnswer{}, err
-	}
-	page, next, err := pageByUser(all, in.After, func(g bus.GrantInfo) string { return g.NKey })
-	return grantsAnswer{page, next}, err
-}
-
 type createTokenRequest struct {
 	userPath
 	apibody.CreateLoginToken
@@ -140,22 +69,6 @@ type tokenCreatedAnswer struct {
 func (a *api) createToken(ctx context.Context, c *caller, in *createTokenRequest) (tokenCreatedAnswer, error) {
 	created, err := c.admin.CreateLoginToken(ctx, string(in.User), in.token())
 	return tokenCreatedAnswer{created}, err
-}
-
-type tokensAnswer struct {
-	Tokens []bus.LoginTokenInfo `json:"tokens"`
-	Next   string               `json:"next" doc:"The cursor for the next page. Pass it as the after parameter. Empty on the last page."`
-}
-
-// listTokens returns one page of the login tokens that the caller may see, with the time when each was last used.
-func (a *api) listTokens(ctx context.Context, c *caller, in *loginsQuery) (tokensAnswer, error) {
-	all, err := c.admin.LoginTokens(ctx, in.user(c))
-	if err != nil {
-		return tokensAnswer{}, err
-	}
-	page, next, err := pageByUser(all, in.After, func(t bus.LoginTokenInfo) string { return t.NKey })
-	a.presence.FillLastUse(ctx, page)
-	return tokensAnswer{page, next}, err
 }
 
 type tokenPath struct {
@@ -214,7 +127,7 @@ func loginOperations() []operation {
 		readOperation(route.Spec{
 			ID: "listGrants", Method: http.MethodGet, Path: "/v1/grants", Tag: "users", Summary: "List users' access to application accounts",
 			Detail: "Each entry gives one user access to one NATS account. Admins and auditors see every user's entries, " +
-				"and other users see their own. The list is sorted by the user's public key. " + pagingNote,
+				"and other users see their own. " + wholeAccountNote + "The list is sorted by the user's public key. " + pagingNote,
 			Response: grantsAnswer{[]bus.GrantInfo{grant}, ""}, Errors: notFound,
 		}, loginList, (*api).listGrants),
 		writeOperation(route.Spec{
@@ -229,7 +142,7 @@ func loginOperations() []operation {
 			ID: "listLoginTokens", Method: http.MethodGet, Path: "/v1/tokens", Tag: "users", Summary: "List login tokens",
 			Detail: "A login token is a secret that a NATS client logs in with instead of an nkey. Admins and auditors see " +
 				"every user's tokens, and other users see their own. Expired and revoked tokens are included, but secrets " +
-				"aren't. " + pagingNote,
+				"aren't. " + wholeAccountNote + pagingNote,
 			Response: tokensAnswer{[]bus.LoginTokenInfo{token}, ""}, Errors: notFound,
 		}, loginList, (*api).listTokens),
 		writeOperation(route.Spec{

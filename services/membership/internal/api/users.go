@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/seal"
 	"unibus.internal/bus/wire/apibody"
+	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
@@ -145,10 +146,38 @@ type listUsersQuery struct {
 	After  string     `query:"after" doc:"The pagination cursor. To get the next page, pass the value of next from the previous response."`
 	Status bus.Status `query:"status" doc:"Only list users with this status."`
 	Role   bus.Role   `query:"role" doc:"Only list users with this role."`
+
+	Prefix string          `query:"prefix" doc:"Only list users whose username begins with this text."`
+	Keys   schema.NKeyList `query:"keys" doc:"Only list the users with these public nkeys, and any other keys that have the same usernames after a key rotation. Give up to 100 keys, separated by commas. Can't be combined with prefix."`
+}
+
+// find returns the page of users that the query selects, and the cursor for the next one.
+func (q *listUsersQuery) find(ctx context.Context, c *caller) ([]bus.UserInfo, string, error) {
+	query := bus.UserQuery{Status: q.Status, Role: q.Role, Prefix: q.Prefix, After: q.After, Limit: q.Limit}
+	if q.Keys == "" {
+		return c.admin.Users(ctx, query)
+	}
+	if q.Prefix != "" {
+		return nil, "", invalidf("set either `keys` or `prefix`, not both")
+	}
+
+	nkeys := strings.Split(string(q.Keys), ",")
+	if len(nkeys) > protocol.MaxKeysPerQuery {
+		return nil, "", invalidf("`keys` can list at most %d keys", protocol.MaxKeysPerQuery)
+	}
+	var keys []bus.UserKey
+	for _, nkey := range nkeys {
+		k, err := bus.ParseUserKey(nkey)
+		if err != nil {
+			return nil, "", err
+		}
+		keys = append(keys, k)
+	}
+	return c.admin.UsersAmong(keys, query)
 }
 
 func (a *api) listUsers(ctx context.Context, c *caller, in *listUsersQuery) (usersAnswer, error) {
-	users, next, err := c.admin.Users(ctx, bus.UserQuery{Status: in.Status, Role: in.Role, After: in.After, Limit: in.Limit})
+	users, next, err := in.find(ctx, c)
 	for i, u := range users {
 		users[i] = c.visibleUser(u)
 	}

@@ -66,22 +66,6 @@ func (a *api) revokeWorkloadLogin(ctx context.Context, c *caller, in *workloadPa
 	return c.admin.RevokeWorkloadLogin(ctx, string(in.User), string(in.Name))
 }
 
-type workloadsAnswer struct {
-	Logins []bus.WorkloadInfo `json:"workload_logins"`
-	Next   string             `json:"next" doc:"The cursor for the next page. Pass it as the after parameter. Empty on the last page."`
-}
-
-// listWorkloadLogins returns one page of the workload logins that the caller may see. A workload login lets a pod or CI
-// job log in with a token from its platform.
-func (a *api) listWorkloadLogins(ctx context.Context, c *caller, in *loginsQuery) (workloadsAnswer, error) {
-	all, err := c.admin.WorkloadLogins(ctx, in.user(c))
-	if err != nil {
-		return workloadsAnswer{}, err
-	}
-	page, next, err := pageByUser(all, in.After, func(w bus.WorkloadInfo) string { return w.NKey })
-	return workloadsAnswer{page, next}, err
-}
-
 func (a *api) testWorkloadToken(_ context.Context, c *caller, in *apibody.TestWorkloadToken) (bus.WorkloadTest, error) {
 	return workload.Explain(c.state, in.Token), nil
 }
@@ -131,7 +115,7 @@ func workloadOperations() []operation {
 			ID: "listWorkloadLogins", Method: http.MethodGet, Path: "/v1/workloads", Tag: "users", Summary: "List workload logins",
 			Detail: "A workload login is a rule that lets pods or CI jobs log in as a given user with a token from their " +
 				"platform. Admins and auditors see every user's rules, and other users see their own. Rules that no longer " +
-				"work, such as revoked ones, are included. " + pagingNote,
+				"work, such as revoked ones, are included. " + wholeAccountNote + pagingNote,
 			Response: workloadsAnswer{[]bus.WorkloadInfo{login}, ""}, Errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, loginList, (*api).listWorkloadLogins),
 		writeOperation(route.Spec{

@@ -49,6 +49,7 @@ type loginBackend interface {
 	Grants(ctx context.Context, q bus.GrantQuery) ([]bus.GrantInfo, error)
 	CreateLoginToken(ctx context.Context, user string, n bus.NewLoginToken) (bus.LoginTokenCreated, error)
 	LoginTokens(ctx context.Context, user string) ([]bus.LoginTokenInfo, error)
+	FindLoginTokens(ctx context.Context, q bus.LoginTokenQuery) ([]bus.LoginTokenInfo, error)
 	RotateLoginToken(ctx context.Context, id string, r bus.TokenRotation) (bus.RotatedToken, error)
 	RevokeLoginToken(ctx context.Context, id string) (bus.Change, error)
 }

@@ -14,6 +14,7 @@ type workloadBackend interface {
 	SetIssuer(ctx context.Context, name bus.IssuerName, s bus.IssuerSettings, replace bool) (bus.Change, error)
 	RemoveIssuer(ctx context.Context, name bus.IssuerName) (bus.Change, error)
 	WorkloadLogins(ctx context.Context, user string) ([]bus.WorkloadInfo, error)
+	FindWorkloadLogins(ctx context.Context, q bus.WorkloadQuery) ([]bus.WorkloadInfo, error)
 	SetWorkloadLogin(ctx context.Context, user, name string, r bus.WorkloadRule, replace bool) (bus.Change, error)
 	RevokeWorkloadLogin(ctx context.Context, user, name string) (bus.Change, error)
 	TestWorkloadToken(ctx context.Context, token string) (bus.WorkloadTest, error)
