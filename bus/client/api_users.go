@@ -26,6 +26,16 @@ func (c *Client) Me(ctx context.Context) (bus.UserDetail, error) {
 	return *out.User, nil
 }
 
+// AccessRevision returns a number that changes whenever a user, grant, login token, workload login, room or membership
+// is written. Read it before such a list, and reload the list when it differs. An expiry or the use of a token doesn't
+// change it. It is 0 if the node is too old to report it.
+func (c *Client) AccessRevision(ctx context.Context) (uint64, error) {
+	out, err := getJSON[struct {
+		Revision uint64 `json:"access_revision"`
+	}](ctx, c, pathOf("/v1/me"))
+	return out.Revision, err
+}
+
 // Budget returns the caller's quotas, and how much of each is used.
 func (c *Client) Budget(ctx context.Context) (bus.Budget, error) {
 	out, err := getJSON[struct{ Budget bus.Budget }](ctx, c, pathOf("/v1/me/budget"))

@@ -94,6 +94,9 @@ func (s State) handleRank(u record.User) int {
 // that no user record has changed.
 func (s State) LastUserSequence() uint64 { return s.table.newestUserSeq }
 
+// NewestRevision returns the revision of the most recently written record of any kind.
+func NewestRevision(s State) uint64 { return s.table.newest.revision }
+
 // HasUsers reports whether any user record can be decoded.
 func (s State) HasUsers() bool { return s.table.usersByHandle.Len() > 0 }
 

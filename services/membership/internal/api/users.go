@@ -78,13 +78,18 @@ func (c *caller) lookupUserKey(name apibody.UserName, room bus.RoomID) bus.UserK
 	return u.Key
 }
 
-func (a *api) getMe(_ context.Context, c *caller, _ *emptyRequest) (userAnswer, error) {
+type meAnswer struct {
+	userAnswer
+	AccessRevision uint64 `json:"access_revision" doc:"Changes whenever a user, grant, token, workload login, room or membership is written. Poll it to learn when to reload those lists. An expiry or the use of a token doesn't change it."`
+}
+
+func (a *api) getMe(_ context.Context, c *caller, _ *emptyRequest) (meAnswer, error) {
 	detail, err := access.UserDetail(c.state, c.key)
 	detail.UserInfo = c.visibleUser(detail.UserInfo)
 	detail.Rooms = c.visibleGrants(detail.Rooms)
 	detail.ViewedAccounts = c.accountsWith(viewer)
 	detail.OwnedAccounts = c.accountsWith(owner)
-	return userAnswer{detail}, err
+	return meAnswer{userAnswer{detail}, access.NewestRevision(c.state)}, err
 }
 
 type budgetAnswer struct {
@@ -354,7 +359,7 @@ func userOperations() []operation {
 			ID: "showMe", Method: http.MethodGet, Path: "/v1/me", Tag: "users", Summary: "Show your own user",
 			Detail: "Returns the user who signed the request, including their rooms, pending invitations and access to " +
 				"application accounts.",
-			Response: userAnswer{exampleDetail},
+			Response: meAnswer{userAnswer{exampleDetail}, 42},
 		}, meShow, (*api).getMe),
 		queryOperation(route.Spec{
 			ID: "showBudget", Method: http.MethodGet, Path: "/v1/me/budget", Tag: "users", Summary: "Show your quota",
