@@ -11,6 +11,8 @@ type AppAccountLeftovers struct {
 	Invites  []string   `json:"invites,omitempty" doc:"The IDs of reusable (multi-host) invites that still work, and give new users access to the removed account."`
 	Groups   []string   `json:"groups,omitempty" doc:"The single sign-on groups that are still configured to give access to the removed account."`
 
+	Owners []string `json:"owners,omitempty" doc:"The users, and the single sign-on groups (written as 'group NAME'), that would own the account again. They are also in grants and groups."`
+
 	Workloads []string `json:"workload_logins,omitempty" doc:"The rules that let pods or CI jobs log in to the removed account, each written as 'RULE of USER'. A rule stops working when its user loses access to the account."`
 
 	// Grants and invites that have ended give no access by themselves.

@@ -27,4 +27,14 @@ var ownerRecordControls = []Control{
 		[]Edit{{"internal/control/audit/fold.go", "holder := w.quotaHolder(actor)", "holder := actor"}},
 		[]Test{{Dir: "internal/control/audit", Name: "TestHomeUsersShareOneQuota"}},
 	},
+	{
+		"owner-restored", "a restore brings back an owner who was demoted after the backup",
+		[]Edit{{"internal/control/rescue/owners.go", "grant.Owner = false", "_ = grant"}},
+		[]Test{{Dir: "internal/control/rescue", Name: "TestRestoreDemotesPersonalOwners", WantMessage: "restored as an owner: true"}},
+	},
+	{
+		"home-user-restored-into-room", "a restore puts a service whose tokens an account's owners make into a room",
+		[]Edit{{"internal/control/rescue/restore.go", "case live.hasHome(user):", "case false && live.hasHome(user):"}},
+		[]Test{{Dir: "internal/control/rescue", Name: "TestRestoreAddsNoHomeUserToARoom"}},
+	},
 }

@@ -80,6 +80,12 @@ func (l *Live) collectLeftovers(includes func(bus.AppAccount) bool) leftoverSet 
 		}
 		leftovers.addWorkloadLogins(state, account)
 	}
+
+	for account, left := range leftovers {
+		if includes(account) {
+			left.Owners = access.OwnerNames(state, account)
+		}
+	}
 	return leftovers
 }
 

@@ -48,6 +48,8 @@ type RestoreReport struct {
 	Tokens   []RestoredToken `json:"tokens,omitempty" doc:"The backup's login tokens. They stay disabled unless you restore with --revive-tokens."`
 
 	Workloads []bus.WorkloadInfo `json:"workload_logins,omitempty" doc:"Workload logins that worked when the backup was made, and are restored as revoked."`
+
+	Owners []SavedOwner `json:"owners,omitempty" doc:"The backup's account owners. Users are restored with full access instead, and groups stay owners."`
 }
 
 // RestoredHook describes a webhook that a restore added to the cluster. If KnownTo is empty, the hook's secret works
@@ -187,6 +189,7 @@ type restorePlan struct {
 	hooks        []RestoredHook
 	tokens       []RestoredToken
 	workloads    []bus.WorkloadInfo
+	owners       []SavedOwner
 	toRevive     []revival
 	widerAccess  []WiderAccess
 
@@ -198,7 +201,7 @@ type restorePlan struct {
 func (p *restorePlan) report() RestoreReport {
 	r := RestoreReport{
 		Parts: []PartReport{}, Revoked: p.toRevoke, Archived: p.toArchive, Skipped: p.skipped,
-		Verified: p.verified, Wider: p.widerAccess, Tokens: p.tokens, Workloads: p.workloads,
+		Verified: p.verified, Wider: p.widerAccess, Tokens: p.tokens, Workloads: p.workloads, Owners: p.owners,
 	}
 	for _, name := range []string{PartUsers, PartRooms, PartMembers, PartHandles, PartRoomKeys} {
 		if part := p.parts[name]; part != nil {
@@ -278,6 +281,7 @@ func planRestore(snap *Snapshot, live recordSet, o RestoreOptions, now time.Time
 		return plan, err
 	}
 	plan.workloads = plan.listEndedWorkloads(snap)
+	plan.planOwners(snap, live)
 	conflictingRooms := plan.planRooms(snap, live)
 	plan.planMembers(snap, live, conflictingRooms)
 	plan.planHandles(snap, live)
@@ -331,7 +335,7 @@ func checkNoOtherRecords(snap *Snapshot, live recordSet, revokedKeys map[string]
 		for key, liveRecord := range live[part] {
 			saved, inSnapshot := savedByKey[key]
 			isRevoked := part == PartUsers && revokedKeys[key]
-			if inSnapshot && (isEquivalent(part, saved, liveRecord, now) || isRevoked) {
+			if inSnapshot && (isEquivalent(part, liveRecord, saved, now) || isRevoked) {
 				continue
 			}
 			if reservation, err := change.DecodeReservation(liveRecord); part == PartHandles && err == nil && reservation.User == "" {
@@ -566,7 +570,7 @@ func isDifferentRoom(a, b bus.Room) bool {
 }
 
 // planMembers decides which of the snapshot's memberships to write. It skips those of conflicting rooms (see planRooms)
-// and skipped users, and those that would put a user in too many rooms. Existing memberships stay as they are.
+// and of skipped users and home users, and those that would put a user in too many rooms. Existing memberships stay as they are.
 func (p *restorePlan) planMembers(snap *Snapshot, live recordSet, conflictingRooms map[string]string) {
 	roomCountByUser := map[string]int{}
 	for _, r := range live[PartMembers] {
@@ -584,6 +588,8 @@ func (p *restorePlan) planMembers(snap *Snapshot, live recordSet, conflictingRoo
 		case p.skippedUsers[user]:
 			p.skip(PartMembers, r.Key, "this user is left out")
 		case r.Value == nil: // a deletion needn't be restored
+		case live.hasHome(user):
+			p.skip(PartMembers, r.Key, "this user is confined to one application account here")
 		case err == nil && m.Status == bus.Present && roomCountByUser[user] >= record.MaxRoomsPerUser:
 			p.skip(PartMembers, r.Key, fmt.Sprintf("this user is in %d rooms, the most there may be", record.MaxRoomsPerUser))
 		default:

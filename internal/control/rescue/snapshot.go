@@ -346,24 +346,24 @@ func sameValue(a, b stream.Record) bool {
 	return (a.Value == nil) == (b.Value == nil) && bytes.Equal(a.Value, b.Value)
 }
 
-// isEquivalent reports whether two records of a snapshot part are equal, ignoring changes that happen automatically:
-// the expiry of a temporary membership, an archived room's purge and released space, an issuer's fetched keys, and
-// login tokens that a restore has withheld.
-func isEquivalent(part string, a, b stream.Record, now time.Time) bool {
+// isEquivalent reports whether the cluster's record live equals the snapshot's, ignoring changes that happen
+// automatically: the expiry of a temporary membership, an archived room's purge and released space, an issuer's fetched
+// keys, and login tokens and ownerships that a restore has withheld.
+func isEquivalent(part string, live, saved stream.Record, now time.Time) bool {
 	now = now.Add(stream.ClockTolerance) // a service's clock may be ahead
 	switch {
-	case sameValue(a, b):
+	case sameValue(live, saved):
 		return true
 	case part == PartUsers:
-		return differsOnlyInWithheldTokens(a, b) || differsOnlyInFetchedKeys(a, b)
+		return differsOnlyInWithheldTokens(live, saved) || differsOnlyInFetchedKeys(live, saved) || isDemotedCopy(live, saved)
 	case part == PartMembers:
-		memberA, err1 := access.DecodeMember(a)
-		memberB, err2 := access.DecodeMember(b)
-		return err1 == nil && err2 == nil && reflect.DeepEqual(memberA.At(now), memberB.At(now))
+		liveMember, err1 := access.DecodeMember(live)
+		savedMember, err2 := access.DecodeMember(saved)
+		return err1 == nil && err2 == nil && reflect.DeepEqual(liveMember.At(now), savedMember.At(now))
 	case part == PartRooms:
-		roomA, err1 := valueOrZero(access.DecodeRoom(a))
-		roomB, err2 := valueOrZero(access.DecodeRoom(b))
-		return err1 == nil && err2 == nil && reflect.DeepEqual(normalizeRoom(roomA, now), normalizeRoom(roomB, now))
+		liveRoom, err1 := valueOrZero(access.DecodeRoom(live))
+		savedRoom, err2 := valueOrZero(access.DecodeRoom(saved))
+		return err1 == nil && err2 == nil && reflect.DeepEqual(normalizeRoom(liveRoom, now), normalizeRoom(savedRoom, now))
 	}
 	return false
 }

@@ -197,6 +197,8 @@ func reportWiderLogins(saved, live record.User, now time.Time, report reportFunc
 		switch savedGrant, wasGranted := saved.GrantFor(liveGrant.Account, now); {
 		case !wasGranted:
 			report(revoke, "%s has account %s here, and not in the backup", name, liveGrant.Account)
+		case liveGrant.Owner && !savedGrant.Owner:
+			report(revoke, "%s is an owner of account %s here, and not in the backup (%s)", name, liveGrant.Account, savedGrant.AccountRights)
 		case !natsperm.Includes(savedGrant.AccountRights, liveGrant.AccountRights):
 			report(revoke, "%s may do more in account %s here than in the backup (%s)", name, liveGrant.Account, savedGrant.AccountRights)
 		case expiresEarlier(savedGrant.ExpiresAt, liveGrant.ExpiresAt):

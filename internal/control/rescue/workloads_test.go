@@ -28,7 +28,7 @@ func TestRestoreEndsWorkloadLogins(t *testing.T) {
 	if err != nil || u.WorkloadLogins()[0].Ended != bus.TokenRestored {
 		t.Errorf("restored as %s: %v", restored.Value, err)
 	}
-	if !isEquivalent(PartUsers, saved, restored, now) {
+	if !isEquivalent(PartUsers, restored, saved, now) {
 		t.Error("a second run of the restore would find the cluster changed")
 	}
 }

@@ -494,6 +494,7 @@ func printRestoreReport(a *cmdutil.App, report backup.Report) error {
 	}
 	cmdutil.PrintRestoredTokens(a, report.Tokens)
 	cmdutil.PrintRestoredWorkloads(a, report.Workloads)
+	cmdutil.PrintSavedOwners(a, report.Owners)
 	for _, p := range report.Unknown {
 		a.Printf("not restored: part %s, %d records, of another version of unibus", p.Part, p.Records)
 	}

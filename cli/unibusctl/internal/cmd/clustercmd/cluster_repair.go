@@ -390,6 +390,7 @@ func printRepair(a *cmdutil.App, repair backup.Repair) error {
 		return a.Print(repair, nil)
 	}
 	cmdutil.PrintRestoredTokens(a, repair.Tokens)
+	cmdutil.PrintSavedOwners(a, repair.Owners)
 
 	if repair.Restored == nil { // the stream wasn't recreated
 		if repair.Restart != "" {

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/cli/unibusctl/internal/ops/local/apply"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
+	"unibus.internal/internal/control/admin"
 )
 
 // withInventory completes a command that edits an inventory. It adds the flags that select the cluster, and an action
@@ -93,6 +94,15 @@ func (c DeployedCluster) Loaded(ctx context.Context) (loaded inventory.AccountRo
 		loaded.AddLoaded(varz.Metadata) // the server's metadata lists its accounts and shares
 	}
 	return loaded, nil
+}
+
+// OpenRecords implements inventoryedit.Cluster.
+func (c DeployedCluster) OpenRecords(ctx context.Context) (*admin.Live, error) {
+	inv, err := inventory.Read(c.files.Inventory)
+	if err != nil {
+		return nil, err
+	}
+	return c.app.OpenLiveAt(ctx, c.files.Endpoints(c.app, inv))
 }
 
 func (c DeployedCluster) Command(words string) bus.ShellLiteral {

@@ -135,6 +135,7 @@ func shareAddCommand(a *cmdutil.App) *cli.Command {
 			return err
 		}
 
+		defer warnOfImportersOwners(c.Context, a, cluster, s) // deferred so that it appears after the result
 		if s.Kind == bus.ShareConsumer {
 			defer a.Infof("%s", describeConsumerUse(s)) // deferred so that it appears after the result
 		}

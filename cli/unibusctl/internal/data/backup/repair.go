@@ -27,6 +27,7 @@ type Repair struct {
 	ElapsedMS int64              `json:"elapsed_ms"`
 
 	Tokens []rescue.RestoredToken `json:"tokens,omitempty" doc:"With --from, the login tokens in the file."`
+	Owners []rescue.SavedOwner    `json:"owners,omitempty" doc:"With --from, the account owners in the file. Users get full access instead, and groups stay owners."`
 }
 
 // InspectStream returns the current state of a stream. It changes nothing.
@@ -105,6 +106,9 @@ func (r *Repair) Recreate(
 
 	if r.Stream == stream.Name(stream.Users) {
 		if records, r.Tokens, err = withChosenTokens(records, revive, started); err != nil {
+			return err
+		}
+		if records, r.Owners, err = withDemotedOwners(records, started); err != nil {
 			return err
 		}
 		for _, t := range r.Tokens {

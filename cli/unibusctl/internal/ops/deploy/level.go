@@ -25,7 +25,7 @@ var levelMarkers = map[stream.Level]string{
 	stream.Level10: `json:"workload_logins,omitempty"`,
 	stream.Level11: `json:"leaf_node,omitempty"`,
 	stream.Level12: `json:"key_disabled,omitempty"`,
-	stream.Level13: `json:"secrets_kept_at,omitempty"`,
+	stream.Level13: `json:"ownerships,omitempty"`,
 }
 
 // recordReaders are the binaries on a node that read the cluster's records. They include unibusctl, which makes the

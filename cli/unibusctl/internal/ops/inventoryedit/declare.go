@@ -17,6 +17,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/internal/account/applimit"
+	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/natsd/shareset"
 )
 
@@ -28,6 +29,8 @@ type Cluster interface {
 	Change(ctx context.Context, edit func(*Draft) error) error
 	// Loaded returns the accounts and shares that any running server has.
 	Loaded(ctx context.Context) (inventory.AccountRows, error)
+	// OpenRecords connects to the cluster as its operator, to read its access records. The caller closes the result.
+	OpenRecords(ctx context.Context) (*admin.Live, error)
 	// Command turns words such as "account add shop" into a full command line for this cluster.
 	Command(words string) bus.ShellLiteral
 }

@@ -86,6 +86,7 @@ func (c Check) read(ctx context.Context, names []bus.AppAccount) ([]bus.AppAccou
 // Describe returns a phrase for each kind of record in left, such as "grants: ann, bob".
 func Describe(left bus.AppAccountLeftovers) []string {
 	return slices.Concat(
+		describeKind("owners", left.Owners),
 		describeKind("grants", left.Grants),
 		describeKind("login tokens", left.Tokens),
 		describeKind("workload logins", left.Workloads),

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/internal/control/admin"
 )
 
 // Editor edits the inventory of a local cluster. It implements inventoryedit.Cluster.
@@ -171,6 +172,14 @@ func (e *Editor) Loaded(ctx context.Context) (loaded inventory.AccountRows, err 
 		loaded.AddLoaded(varz.Metadata)
 	}
 	return loaded, nil
+}
+
+// OpenRecords implements inventoryedit.Cluster.
+func (e *Editor) OpenRecords(ctx context.Context) (*admin.Live, error) {
+	if len(e.RunningServers()) == 0 {
+		return nil, bus.E(bus.Unavailable, "the cluster isn't running")
+	}
+	return e.Live(ctx, e.OperatorEndpoints())
 }
 
 // Command returns the unibusctl command line that runs the given subcommand on this cluster.
