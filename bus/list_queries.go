@@ -5,7 +5,7 @@ package bus
 type LoginTokenQuery struct {
 	Account AppAccount
 	User    string
-	ID      string
+	ID      string // a token's ID, or the start of one
 }
 
 // WorkloadQuery selects workload logins. Admins and auditors get every user's. Other callers get their own, unless they

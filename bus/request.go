@@ -11,6 +11,7 @@ type UserQuery struct {
 	Status Status
 	Role   Role
 	Prefix string // the start of the username
+	Invite string // the ID of the reusable invite with which the user joined
 	After  string // cursor: the next value of the previous page
 	Limit  int    // largest number of entries in the page, at most 500; 0 means 100
 }

@@ -21,7 +21,7 @@ func (c *Client) FindLoginTokens(ctx context.Context, q bus.LoginTokenQuery) ([]
 			Next   string
 		}](ctx, c, "/v1/tokens", []any{"user", q.User, "after", after}, "app_account", q.Account, "id", q.ID)
 		return slices.DeleteFunc(out.Tokens, func(t bus.LoginTokenInfo) bool {
-			return (q.Account != "" && t.Account != q.Account) || (q.ID != "" && t.ID != q.ID)
+			return (q.Account != "" && t.Account != q.Account) || !strings.HasPrefix(t.ID, q.ID)
 		}), out.Next, err
 	})
 }
@@ -45,11 +45,14 @@ type usersPage struct {
 }
 
 // Users returns one page of users, sorted by key. To get the following page, call it again with q.After set to next. On
-// the last page, next is empty. With q.Prefix, an earlier page may be short or empty. Only admins may call it.
+// the last page, next is empty. With q.Prefix or q.Invite, an earlier page may be short or empty. Only admins
+// may call it.
 func (c *Client) Users(ctx context.Context, q bus.UserQuery) (users []bus.UserInfo, next string, err error) {
 	out, err := getFiltered[usersPage](ctx, c, "/v1/users",
-		[]any{"status", q.Status, "role", q.Role, "after", q.After, "limit", q.Limit}, "prefix", q.Prefix)
-	return slices.DeleteFunc(out.Users, func(u bus.UserInfo) bool { return !strings.HasPrefix(string(u.Handle), q.Prefix) }), out.Next, err
+		[]any{"status", q.Status, "role", q.Role, "after", q.After, "limit", q.Limit}, "prefix", q.Prefix, "invite", q.Invite)
+	return slices.DeleteFunc(out.Users, func(u bus.UserInfo) bool {
+		return !strings.HasPrefix(string(u.Handle), q.Prefix) || (q.Invite != "" && u.Invite != q.Invite)
+	}), out.Next, err
 }
 
 // UsersByKey returns the users who have the given keys, sorted by key. It includes any other keys with the same

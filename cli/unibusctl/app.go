@@ -92,8 +92,8 @@ func runTree(ctx context.Context, a *cmdutil.App, root *cli.Command, argv []stri
 	a.Guide = showGuide
 	a.Syntax = commandSyntax()
 	a.Interrupted = ctx.Done()
-	a.CompleteArg = func(ctx context.Context, command, noun string, before []string) []string {
-		return completeNames(ctx, a, command, noun, before)
+	a.CompleteArg = func(ctx context.Context, command, noun, partial string, before []string) []string {
+		return completeNames(ctx, a, command, noun, partial, before)
 	}
 
 	// Make commands that reach nodes over ssh use the operator's personal logins, which are saved with the profiles.

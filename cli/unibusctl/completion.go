@@ -23,9 +23,9 @@ import (
 const completionTimeout = time.Second
 
 // completeNames returns shell completions for one argument of command. placeholder is the argument's name in the usage
-// line, such as ROOM or USER, and before holds the preceding arguments. On error it returns no names, because a shell
-// cannot display the error.
-func completeNames(ctx context.Context, a *cmdutil.App, command, placeholder string, before []string) []string {
+// line, such as ROOM or USER, and before holds the preceding arguments. It may omit names that don't begin with partial.
+// On error it returns no names, because a shell cannot display the error.
+func completeNames(ctx context.Context, a *cmdutil.App, command, placeholder, partial string, before []string) []string {
 	timeout := completionTimeout
 	if a.SettingSource("timeout") == "flag --timeout" {
 		timeout = a.Timeout
@@ -63,25 +63,23 @@ func completeNames(ctx context.Context, a *cmdutil.App, command, placeholder str
 			issuers, err := b.Issuers(ctx)
 			return collectNames(issuers, func(i bus.IssuerInfo) (bus.IssuerName, bool) { return i.Name, true }), err
 		}
-	case placeholder == "NAME" && group == "workload" && verb != "create":
+	case placeholder == "NAME" && group == "workload" && verb != "create" && len(before) > 0:
 		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) {
-			logins, err := b.WorkloadLogins(ctx, "")
-			return collectNames(logins, func(w bus.WorkloadInfo) (string, bool) { return w.Name, slices.Contains(before, string(w.Handle)) }), err // only the logins of the user who was named earlier on the line
+			return workloadNames(ctx, a, b, before[0])
 		}
 	case placeholder == "ID" && group == "invite":
 		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) { return inviteIDs(ctx, a, b, verb) }
 	case placeholder == "ID" && group == "token":
-		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) {
-			tokens, err := b.LoginTokens(ctx, "")
-			return collectNames(tokens, func(t bus.LoginTokenInfo) (string, bool) { return t.ID, t.Ended == "" }), err
-		}
+		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) { return tokenIDs(ctx, a, b, partial) }
 	case placeholder == "ROOM":
 		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) {
 			rooms, _, err := roomcmd.VisibleRooms(ctx, a, b)
 			return collectNames(rooms, func(r bus.RoomInfo) (bus.RoomID, bool) { return r.Room, r.Status == bus.RoomActive }), err
 		}
 	case placeholder == "USER":
-		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) { return userNames(ctx, a, b, room) }
+		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) {
+			return userNames(ctx, a, b, room, partial)
+		}
 	case placeholder == "NAME" && room != "" && group == "hook" && verb != "create":
 		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) {
 			hooks, err := b.Hooks(ctx, bus.HookQuery{Room: room})
@@ -95,19 +93,61 @@ func completeNames(ctx context.Context, a *cmdutil.App, command, placeholder str
 	return names
 }
 
-// userNames returns usernames for shell completion: all unrevoked users for an admin, and the members of room for
-// anyone else. If a non-admin listed all users, the audit log would record a denial.
-func userNames(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, room bus.RoomID) ([]string, error) {
-	if me, _ := b.Me(ctx); a.Settings.Direct || me.Role.MayInspect() {
-		users, err := b.AllUsers(ctx, bus.UserQuery{})
+// userNames returns usernames for shell completion: all unrevoked users who begin with prefix for an admin. Anyone else
+// gets the members of room or, without a room, the users of their own accounts. If they listed all users, the audit log
+// would record a denial.
+func userNames(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, room bus.RoomID, prefix string) (names []string, err error) {
+	me, _ := b.Me(ctx)
+	if a.Settings.Direct || me.Role.MayInspect() {
+		users, err := b.AllUsers(ctx, bus.UserQuery{Prefix: prefix})
 		return collectNames(users, func(u bus.UserInfo) (bus.Handle, bool) { return u.Handle, u.Status != bus.Revoked }), err
 	}
 
-	if room == "" {
-		return nil, nil
+	if room != "" && !slices.Contains(me.OwnedAccounts, bus.AppAccount(room)) { // an account's name is a valid room ID too
+		members, err := b.Members(ctx, room, false /* include former members */)
+		return collectNames(members, func(m bus.MemberInfo) (bus.Handle, bool) { return m.Handle, true }), err
 	}
-	members, err := b.Members(ctx, room, false /* include former members */)
-	return collectNames(members, func(m bus.MemberInfo) (bus.Handle, bool) { return m.Handle, true }), err
+	return namesInAccounts(me.OwnedAccounts, func(account bus.AppAccount) ([]string, error) {
+		grants, err := b.Grants(ctx, bus.GrantQuery{Account: account})
+		return collectNames(grants, func(g bus.GrantInfo) (bus.Handle, bool) { return g.Handle, true }), err
+	})
+}
+
+// tokenIDs returns the IDs that begin with prefix, of the working tokens that the caller manages.
+func tokenIDs(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, prefix string) ([]string, error) {
+	accounts := []bus.AppAccount{""} // the caller's own tokens, or everyone's for an admin
+	if me, _ := b.Me(ctx); !a.Settings.Direct && !me.Role.MayInspect() {
+		accounts = append(accounts, me.OwnedAccounts...)
+	}
+	return namesInAccounts(accounts, func(account bus.AppAccount) ([]string, error) {
+		tokens, err := b.FindLoginTokens(ctx, bus.LoginTokenQuery{Account: account, ID: prefix})
+		return collectNames(tokens, func(t bus.LoginTokenInfo) (string, bool) { return t.ID, t.Ended == "" }), err
+	})
+}
+
+// workloadNames returns the names of a user's workload logins, as far as the caller manages them.
+func workloadNames(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string) ([]string, error) {
+	accounts := []bus.AppAccount{""} // all of them
+	if me, _ := b.Me(ctx); !a.Settings.Direct && !me.Role.MayInspect() && user != string(me.Handle) {
+		accounts = me.OwnedAccounts
+	}
+	return namesInAccounts(accounts, func(account bus.AppAccount) ([]string, error) {
+		logins, err := b.FindWorkloadLogins(ctx, bus.WorkloadQuery{Account: account, User: user})
+		return collectNames(logins, func(w bus.WorkloadInfo) (string, bool) { return w.Name, true }), err
+	})
+}
+
+// namesInAccounts returns the names that namesIn finds in any of the accounts, sorted and once each.
+func namesInAccounts(accounts []bus.AppAccount, namesIn func(bus.AppAccount) ([]string, error)) (all []string, _ error) {
+	for _, account := range accounts {
+		names, err := namesIn(account)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, names...)
+	}
+	slices.Sort(all)
+	return slices.Compact(all), nil
 }
 
 // inviteIDs returns the IDs of the invites that the `invite` subcommand verb can act on, for shell completion.

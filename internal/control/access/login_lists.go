@@ -3,6 +3,7 @@ package access
 import (
 	"iter"
 	"slices"
+	"strings"
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/record"
@@ -41,21 +42,17 @@ func ListGrants(s State, q bus.GrantQuery, page Page) (grants []bus.GrantInfo, n
 // ListLoginTokens returns a page of the login tokens that q selects, including those that no longer work. They are
 // sorted by the user's key, and then by age. next is as in ListGrants.
 func ListLoginTokens(s State, q bus.LoginTokenQuery, page Page) (tokens []bus.LoginTokenInfo, next string, err error) {
-	if q.ID != "" && q.User == "" {
-		holder, ok := s.TokenHolder(q.ID)
-		if !ok {
-			return []bus.LoginTokenInfo{}, "", nil
-		}
-		q.User = holder.Key.Hex()
-	}
 	users, err := s.selectUsers(q.User, q.Account, page, isCurrentKey)
 	if err != nil {
 		return nil, "", err
 	}
+	if q.ID != "" && q.User == "" {
+		users = s.tokenHolders(q.ID, page)
+	}
 
 	tokens, next = fillPage(users, page, func(u *record.User) (rows []bus.LoginTokenInfo) {
 		for _, t := range u.LoginTokens() {
-			if matches(q.Account, t.Account) && matches(q.ID, t.ID) {
+			if matches(q.Account, t.Account) && strings.HasPrefix(t.ID, q.ID) {
 				rows = append(rows, TokenInfo(*u, t, s.Now))
 			}
 		}
@@ -81,8 +78,8 @@ func ListWorkloadLogins(s State, q bus.WorkloadQuery, page Page) (logins []bus.W
 	return logins, next, nil
 }
 
-// matches reports whether value passes a filter. An empty filter passes everything.
-func matches[T ~string](filter, value T) bool { return filter == "" || filter == value }
+// matches reports whether account passes a filter. An empty filter passes everything.
+func matches(filter, account bus.AppAccount) bool { return filter == "" || filter == account }
 
 // selectUsers returns the users who may have rows on a page, in order. That is the one called name, or if name is empty,
 // those in the account's index for whom include returns true. The caller must not modify the records.
@@ -107,6 +104,17 @@ func (s State) selectUsers(name string, account bus.AppAccount, page Page, inclu
 			yield(&u)
 		}
 	}, nil
+}
+
+// tokenHolders yields the users who may have rows on a page, and have a login token whose ID begins with prefix, in order.
+func (s State) tokenHolders(prefix string, page Page) iter.Seq[*record.User] {
+	return func(yield func(*record.User) bool) {
+		for u := range inKeyOrder(slices.Collect(withPrefix(s.table.tokens, prefix)), page.After.Hex()) {
+			if isCurrentKey(&u.User) && !yield(&u.User) {
+				return
+			}
+		}
+	}
 }
 
 // fillPage collects the users' rows until the page is full. next is the nkey of the page's last user if more rows follow.

@@ -37,7 +37,7 @@ func (l *Live) UsersAmong(keys []bus.UserKey, q bus.UserQuery) (users []bus.User
 	return pageOfUsers(state, access.UsersWithKeys(state, keys, q.After), q)
 }
 
-// pageOfUsers returns the first q.Limit candidates that have the status and role in q, and the cursor for the next page.
+// pageOfUsers returns the first q.Limit candidates that have the status, role and invite in q, and the next cursor.
 func pageOfUsers(state access.State, candidates iter.Seq[access.UserRevision], q bus.UserQuery) (users []bus.UserInfo, next string, err error) {
 	if q.After != "" {
 		if _, err := bus.ParseUserKey(q.After); err != nil {
@@ -48,6 +48,9 @@ func pageOfUsers(state access.State, candidates iter.Seq[access.UserRevision], q
 	users = []bus.UserInfo{}
 	limit := cmp.Or(q.Limit, defaultPageSize)
 	for u := range candidates {
+		if q.Invite != "" && (u.Enrollment == nil || u.Enrollment.Invite != q.Invite) {
+			continue
+		}
 		info := state.UserInfo(u)
 		if (q.Status != "" && info.Status != q.Status) || (q.Role != "" && info.Role != q.Role) {
 			continue

@@ -73,7 +73,7 @@ func printCompletions(ctx context.Context, c *Console, root *cli.Command, words 
 		candidates = line.candidates(partial)
 	}
 	if valueFlag != nil || !strings.HasPrefix(partial, "-") {
-		for _, word := range completeValues(ctx, c, line, line.nextPlaceholder(valueFlag), before) {
+		for _, word := range completeValues(ctx, c, line, line.nextPlaceholder(valueFlag), partial, before) {
 			candidates = append(candidates, candidate{word, ""})
 		}
 	}
@@ -152,8 +152,8 @@ func (l *commandLine) nextPlaceholder(flag cli.Flag) string {
 
 // completeValues returns the shell completions for a placeholder from a command's usage line. For example,
 // "reader|writer" yields those two words. For an upper-case name such as USER, c.CompleteArg looks up the values.
-// before is the hook that runs ahead of every command.
-func completeValues(ctx context.Context, c *Console, line *commandLine, placeholder string, before cli.BeforeFunc) (words []string) {
+// partial is the word being completed, and before is the hook that runs ahead of every command.
+func completeValues(ctx context.Context, c *Console, line *commandLine, placeholder, partial string, before cli.BeforeFunc) (words []string) {
 	choices := strings.Split(placeholder, "|")
 	for _, choice := range choices {
 		// Strip any suffix, so that USER[:ROLE] and USER:ROLE both become USER.
@@ -172,7 +172,7 @@ func completeValues(ctx context.Context, c *Console, line *commandLine, placehol
 			// action. The root comes first in both line.path and line.flags.
 			rootOnly := commandLine{path: line.path[:1], flags: line.flags[:1]}
 			rootOnly.path[0].Action = func(*cli.Context) error { // replaces the action of the real root command
-				words = append(words, c.CompleteArg(ctx, line.name(), name, line.args)...)
+				words = append(words, c.CompleteArg(ctx, line.name(), name, partial, line.args)...)
 				return nil
 			}
 			_ = runCommand(ctx, c, &rootOnly, before) // if the global flags are wrong, there are no candidates

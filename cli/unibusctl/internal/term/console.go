@@ -37,8 +37,9 @@ type Console struct {
 	Guide func(name string, width int) (text string, ok bool)
 
 	// CompleteArg returns shell completions for an argument. noun is the argument's placeholder in the usage, such as
-	// USER, and before holds the preceding arguments. It must return quickly, and may be nil.
-	CompleteArg func(ctx context.Context, command, noun string, before []string) []string
+	// USER, partial is what has been typed of it, and before holds the preceding arguments. The caller drops the results
+	// that don't begin with partial. It must return quickly, and may be nil.
+	CompleteArg func(ctx context.Context, command, noun, partial string, before []string) []string
 
 	Interrupted <-chan struct{} // closed by SIGINT, SIGTERM and SIGHUP
 

@@ -58,16 +58,12 @@ func reviewAccess(ctx context.Context, s *server, in reviewRequest) (any, error)
 		return nil, bus.E(bus.Forbidden, "only admins and auditors can see other users' access")
 	}
 
-	list, err := s.API.AppAccounts(ctx, bus.AppAccountQuery{}) // shares involve the other accounts too
+	list, err := grantcheck.ReadAccounts(ctx, s.API, in.Account)
 	if err != nil {
 		return nil, err
 	}
 	if !slices.ContainsFunc(list.Accounts, func(a bus.AppAccountInfo) bool { return a.Name == in.Account && a.Declared }) {
 		return nil, bus.E(bus.NotFound, "no server has the account %s", in.Account)
-	}
-	records, err := s.loadAccessRecords(ctx)
-	if err != nil {
-		return nil, err
 	}
 
 	streamsOf := func(account bus.AppAccountInfo) grantcheck.Streams {
@@ -81,9 +77,17 @@ func reviewAccess(ctx context.Context, s *server, in reviewRequest) (any, error)
 	if err != nil {
 		return nil, err
 	}
+	records, err := s.loadAccessRecords(ctx, inquiry)
+	if err != nil {
+		return nil, err
+	}
+	users, err := s.loadGrantedUsers(ctx, records.Grants)
+	if err != nil {
+		return nil, err
+	}
 
 	review := accessReview{Review: inquiry.Review(records), Warnings: reviewWarnings(inquiry, list.Missing), Invitees: map[string]string{}}
-	review.Until = accessEnds(inquiry, records)
+	review.Until = accessEnds(inquiry, users, records.Grants)
 	for _, invite := range records.Invites {
 		if isInviteOpen(invite, records.Now) {
 			review.Invitees[invite.ID] = inviteeName(invite)
@@ -95,14 +99,14 @@ func reviewAccess(ctx context.Context, s *server, in reviewRequest) (any, error)
 
 // accessEnds returns, by username, the time after which a user no longer has the access in question. It leaves out those
 // who keep it.
-func accessEnds(inquiry *grantcheck.Inquiry, records grantcheck.Records) map[string]timeLimit {
+func accessEnds(inquiry *grantcheck.Inquiry, users []bus.UserInfo, grants []bus.GrantInfo) map[string]timeLimit {
 	grantsOf := map[string][]bus.GrantInfo{}
-	for _, g := range records.Grants {
+	for _, g := range grants {
 		grantsOf[g.NKey] = append(grantsOf[g.NKey], g)
 	}
 
 	ends := map[string]timeLimit{}
-	for _, u := range records.Users {
+	for _, u := range users {
 		if u.Status != bus.Active {
 			continue
 		}
@@ -181,26 +185,28 @@ func reviewWarnings(inquiry *grantcheck.Inquiry, silentNodes []string) (warnings
 	return warnings
 }
 
-// loadAccessRecords reads everything that can give somebody access to an account.
-func (s *server) loadAccessRecords(ctx context.Context) (r grantcheck.Records, err error) {
+// loadAccessRecords reads everything that can give somebody the access in question.
+func (s *server) loadAccessRecords(ctx context.Context, inquiry *grantcheck.Inquiry) (grantcheck.Records, error) {
+	r, err := inquiry.ReadRecords(ctx, s.API)
+	if err != nil {
+		return r, err
+	}
 	r.Now = s.now()
-	if r.Users, err = s.API.AllUsers(ctx, bus.UserQuery{}); err != nil {
-		return r, err
-	}
-	if r.Grants, err = s.API.Grants(ctx, bus.GrantQuery{}); err != nil {
-		return r, err
-	}
-	if r.Tokens, err = s.API.LoginTokens(ctx, "" /* all users */); err != nil {
-		return r, err
-	}
-	if r.Invites, err = s.API.Invites(ctx); err != nil {
-		return r, err
-	}
-	if r.Workloads, err = s.loadWorkloads(ctx, "" /* all users */); err != nil {
-		return r, err
-	}
 	r.Groups, err = s.loadGroups(ctx)
 	return r, err
+}
+
+// loadGrantedUsers returns the users who have these grants.
+func (s *server) loadGrantedUsers(ctx context.Context, grants []bus.GrantInfo) ([]bus.UserInfo, error) {
+	var keys []bus.UserKey
+	for _, g := range grants {
+		k, err := bus.ParseUserKey(g.NKey)
+		if err != nil {
+			return nil, err
+		}
+		keys = append(keys, k)
+	}
+	return s.API.UsersByKey(ctx, keys)
 }
 
 // loadStreamSettings returns the names of an account's streams, and as many of their settings as the user's own grants

@@ -7,7 +7,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/internal/control/access"
-	"unibus.internal/services/membership/internal/api/schema"
 )
 
 // This file serves the lists of grants, login tokens and workload logins, and decides whose rows a caller gets.
@@ -87,15 +86,15 @@ func (a *api) listGrants(_ context.Context, c *caller, in *listGrantsQuery) (gra
 
 type listTokensQuery struct {
 	loginsQuery
-	ID schema.LoginTokenID `query:"id" doc:"Only list the token with this ID. It may be another user's if you have full or read-only access to its account."`
+	ID string `query:"id" maxLength:"16" doc:"Only list the tokens whose ID begins with this text. A whole ID also finds another user's token if you have full or read-only access to its account."`
 }
 
 // withAccountOfToken returns the query, limited to the account of the token that it asks for by ID, if any. The token's
 // ID then suffices for a caller who may see that account.
 func (q *listTokensQuery) withAccountOfToken(c *caller) loginsQuery {
 	query := q.loginsQuery
-	if holder, ok := c.state.TokenHolder(string(q.ID)); ok && q.Account == "" && q.User == "" {
-		token, _ := holder.LoginToken(string(q.ID))
+	if holder, ok := c.state.TokenHolder(q.ID); ok && q.Account == "" && q.User == "" {
+		token, _ := holder.LoginToken(q.ID)
 		query.Account = token.Account
 	}
 	return query
@@ -113,7 +112,7 @@ func (a *api) listTokens(ctx context.Context, c *caller, in *listTokensQuery) (t
 	if err != nil {
 		return tokensAnswer{}, err
 	}
-	tokens, next, err := access.ListLoginTokens(c.state, bus.LoginTokenQuery{Account: query.Account, User: user, ID: string(in.ID)}, page)
+	tokens, next, err := access.ListLoginTokens(c.state, bus.LoginTokenQuery{Account: query.Account, User: user, ID: in.ID}, page)
 	a.presence.FillLastUse(ctx, tokens)
 	return tokensAnswer{tokens, next}, err
 }

@@ -136,8 +136,7 @@ func TestReviewCoversSharesGroupsAndInvites(t *testing.T) {
 	everything := []bus.AccountAccess{{Account: "shop", AccountRights: full}}
 	records := Records{
 		Now:    now,
-		Users:  []bus.UserInfo{{NKey: "U1", ExpiresAt: &now}},
-		Grants: []bus.GrantInfo{{AccountAccess: everything[0], NKey: "U1", Handle: "expired", Status: bus.Active}},
+		Grants: []bus.GrantInfo{{AccountAccess: everything[0], NKey: "U1", Handle: "expired", Status: bus.Active, UserExpired: true}},
 		Groups: []bus.SSOGroup{{Group: "dev", Accounts: []bus.AccountAccess{{Account: "shop", AccountRights: preset("read-bucket:home-{handle}")}}}},
 		Invites: []bus.InviteInfo{
 			{ID: "expired", Status: bus.InviteOpen, ExpiresAt: now, Accounts: everything},

@@ -159,10 +159,20 @@ func (in *Inquiry) clientIn(account bus.AppAccountInfo, user bus.Handle, grants 
 	}
 
 	c = newClient(permissions, user, account.StrictWildcards)
-	c.hasOtherInbox = slices.ContainsFunc(in.shares, func(s bus.AppShare) bool {
-		_, _, isInbound := subjectsOfShare(s, account.Name)
-		_, hasOtherGrant := grants[otherAccount(s, account.Name)]
-		return s.Involves(account.Name) && s.Kind != bus.ShareConsumer && !isInbound && hasOtherGrant
+	c.hasOtherInbox = slices.ContainsFunc(in.inboxAccounts(account.Name), func(other bus.AppAccount) bool {
+		_, hasOtherGrant := grants[other]
+		return hasOtherGrant
 	})
 	return c, true
+}
+
+// inboxAccounts returns the accounts to which shares carry messages from the account called name. A user who has a
+// grant there too could receive replies there.
+func (in *Inquiry) inboxAccounts(name bus.AppAccount) (accounts []bus.AppAccount) {
+	for _, s := range in.shares {
+		if _, _, isInbound := subjectsOfShare(s, name); s.Involves(name) && s.Kind != bus.ShareConsumer && !isInbound {
+			accounts = append(accounts, otherAccount(s, name))
+		}
+	}
+	return accounts
 }

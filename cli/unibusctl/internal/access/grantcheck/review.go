@@ -13,7 +13,6 @@ import (
 // Records are the access records of a cluster. They may include other accounts.
 type Records struct {
 	Now       time.Time
-	Users     []bus.UserInfo
 	Grants    []bus.GrantInfo
 	Tokens    []bus.LoginTokenInfo
 	Workloads []bus.WorkloadInfo
@@ -135,10 +134,6 @@ func countLogins(records Records) map[login]loginCounts {
 // reviewUsers adds to r the users whose grants give the access in question, and their leaf nodes. Users who are
 // inactive, or would get access only later, are mentioned in notes instead.
 func (in *Inquiry) reviewUsers(r *Review, records Records) {
-	hasExpired := map[string]bool{}
-	for _, u := range records.Users {
-		hasExpired[u.NKey] = u.ExpiresAt != nil && !u.ExpiresAt.After(records.Now)
-	}
 	grantsByKey := map[string][]bus.GrantInfo{}
 	for _, g := range records.Grants {
 		grantsByKey[g.NKey] = append(grantsByKey[g.NKey], g)
@@ -154,7 +149,7 @@ func (in *Inquiry) reviewUsers(r *Review, records Records) {
 			if in.gainsAccessLater(grants) {
 				gainLater = append(gainLater, string(user))
 			}
-		case grants[0].Status != bus.Active || hasExpired[nkey]:
+		case grants[0].Status != bus.Active || grants[0].UserExpired:
 			inactive = append(inactive, string(user))
 		default:
 			count := logins[login{nkey, cmp.Or(answer.Through, in.home.account.Name)}]

@@ -180,7 +180,7 @@ func runACLCanIInquiry(ctx context.Context, a *cmdutil.App, o aclCanIOptions) er
 // answerForUser answers the question q for the user that info describes, in the account called name. It prints the
 // verdict and returns it as the command's result.
 func answerForUser(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, info bus.AccessInfo, name bus.AppAccount, q grantcheck.Question) error {
-	list, err := b.AppAccounts(ctx, bus.AppAccountQuery{}) // shares involve the other accounts too
+	list, err := grantcheck.ReadAccounts(ctx, b, name)
 	if err != nil {
 		return err
 	}

@@ -64,7 +64,7 @@ func runACLWhoCan(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, name b
 		return err
 	}
 
-	list, err := b.AppAccounts(ctx, bus.AppAccountQuery{}) // shares involve the other accounts too
+	list, err := grantcheck.ReadAccounts(ctx, b, name)
 	if err != nil {
 		return err
 	}
@@ -73,11 +73,11 @@ func runACLWhoCan(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, name b
 		return err
 	}
 
-	records, err := readAccessRecords(ctx, a, b)
+	inquiry, err := newInquiry(ctx, a, b, list, account.Name, q)
 	if err != nil {
 		return err
 	}
-	inquiry, err := newInquiry(ctx, a, b, list, account.Name, q)
+	records, err := readAccessRecords(ctx, a, b, inquiry)
 	if err != nil {
 		return err
 	}
@@ -124,22 +124,10 @@ func missingAccountError() error {
 	return &clierr.UsageError{Problem: "choose an application account with --account", Next: "unibusctl account list"}
 }
 
-// readAccessRecords reads everything that can give somebody access to an account: users, grants, tokens, invites,
-// workload logins and single sign-on groups.
-func readAccessRecords(ctx context.Context, a *cmdutil.App, b cmdutil.Backend) (r grantcheck.Records, err error) {
-	if r.Users, err = b.AllUsers(ctx, bus.UserQuery{}); err != nil {
-		return r, err
-	}
-	if r.Grants, err = b.Grants(ctx, bus.GrantQuery{}); err != nil {
-		return r, err
-	}
-	if r.Tokens, err = b.LoginTokens(ctx, "" /* all users */); err != nil {
-		return r, err
-	}
-	if r.Invites, err = b.Invites(ctx); err != nil {
-		return r, err
-	}
-	if r.Workloads, err = b.WorkloadLogins(ctx, ""); err != nil {
+// readAccessRecords reads everything that can give somebody the access in question.
+func readAccessRecords(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, inquiry *grantcheck.Inquiry) (grantcheck.Records, error) {
+	r, err := inquiry.ReadRecords(ctx, b)
+	if err != nil {
 		return r, err
 	}
 

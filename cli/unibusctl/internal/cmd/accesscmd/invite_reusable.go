@@ -183,7 +183,7 @@ func runInviteShow(ctx context.Context, a *cmdutil.App, id string) error {
 		if invite, err = findInvite(ctx, b, id); err != nil {
 			return nil, err
 		}
-		return b.AllUsers(ctx, bus.UserQuery{})
+		return readUsersOfInvite(ctx, b, invite)
 	})
 	if err != nil {
 		return err
@@ -213,6 +213,20 @@ func runInviteShow(ctx context.Context, a *cmdutil.App, id string) error {
 		return err
 	}
 	return showUsers(a, users)
+}
+
+// readUsersOfInvite returns the users who created an invite or took it over, and those who have joined with it.
+func readUsersOfInvite(ctx context.Context, b cmdutil.Backend, invite bus.InviteInfo) ([]bus.UserInfo, error) {
+	keys := cmdutil.UserKeysAmong([]string{invite.CreatedBy, invite.TakenOverFrom})
+	if invite.UsedBy != nil {
+		keys = append(keys, *invite.UsedBy)
+	}
+	users, err := b.UsersByKey(ctx, keys)
+	if err != nil || invite.Reusable == nil {
+		return users, err
+	}
+	hosts, err := b.AllUsers(ctx, bus.UserQuery{Invite: invite.ID})
+	return append(users, hosts...), err
 }
 
 // inviteFields returns the lines that "invite show" prints about an invite. usernames maps nkeys to usernames.

@@ -96,11 +96,11 @@ func runClusterLogs(ctx context.Context, a *cmdutil.App, o clusterLogsOptions) e
 		return err
 	}
 
-	usernames, err := fetchUsernames(ctx, a, o.user)
+	report, readErr := serverlog.Read(ctx, hosts, o.since)
+	usernames, err := fetchUsernames(ctx, a, report.Entries, o.user)
 	if err != nil {
 		return err
 	}
-	report, readErr := serverlog.Read(ctx, hosts, o.since)
 	for i, e := range report.Entries {
 		report.Entries[i].Handle = usernames[e.NKey]
 	}
@@ -127,12 +127,25 @@ func addMissingInboxPrefixes(ctx context.Context, a *cmdutil.App, entries []serv
 	isDeniedInbox := func(e serverlog.Entry) bool {
 		return e.Kind == serverlog.Subscribe && e.Handle != "" && e.Account != "" && strings.HasPrefix(e.Subject, "_INBOX.")
 	}
-	if !slices.ContainsFunc(entries, isDeniedInbox) {
+	accounts := map[bus.AppAccount]bool{}
+	for _, e := range entries {
+		if isDeniedInbox(e) {
+			accounts[e.Account] = true
+		}
+	}
+	if len(accounts) == 0 {
 		return
 	}
 
-	grants, _ := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.GrantInfo, error) {
-		return b.Grants(ctx, bus.GrantQuery{})
+	grants, _ := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (all []bus.GrantInfo, _ error) {
+		for account := range accounts {
+			grants, err := b.Grants(ctx, bus.GrantQuery{Account: account})
+			if err != nil {
+				return nil, err
+			}
+			all = append(all, grants...)
+		}
+		return all, nil
 	})
 	prefixes := map[[2]string]string{}
 	for _, g := range grants {
@@ -146,29 +159,40 @@ func addMissingInboxPrefixes(ctx context.Context, a *cmdutil.App, entries []serv
 	}
 }
 
-// fetchUsernames returns the username for each user's nkey, so that logs can show names. userFilter is the value of
+// fetchUsernames returns the username for each nkey in entries, so that logs can show names. userFilter is the value of
 // --user: a username, an nkey or "".
 //
 // Logs are needed most when the cluster is down, so a failed lookup is normally just a warning, and gives an empty map.
 // But filtering by username requires the lookup, and requires that the user exists.
-func fetchUsernames(ctx context.Context, a *cmdutil.App, userFilter string) (map[string]bus.Handle, error) {
+func fetchUsernames(ctx context.Context, a *cmdutil.App, entries []serverlog.Entry, userFilter string) (map[string]bus.Handle, error) {
+	var nkeys []string
+	for _, e := range entries {
+		nkeys = append(nkeys, e.NKey)
+		nkeys = append(nkeys, cmdutil.NKeyPattern.FindAllString(describeLogEntry(e), -1)...)
+	}
+	_, parseErr := bus.ParseHandle(userFilter)
+	isUsername := parseErr == nil
+
 	users, lookupErr := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.UserInfo, error) {
-		return b.AllUsers(ctx, bus.UserQuery{})
+		users, err := b.UsersByKey(ctx, cmdutil.UserKeysAmong(nkeys))
+		if err != nil || !isUsername {
+			return users, err
+		}
+		named, err := b.AllUsers(ctx, bus.UserQuery{Prefix: userFilter})
+		return append(users, named...), err
 	})
 	usernames := map[string]bus.Handle{}
 	for _, u := range users { // empty if the lookup failed, which is handled below
 		usernames[u.NKey] = u.Handle
 	}
 
-	// The filter is a username if it parses as one, that is, if parseErr is nil.
-	_, parseErr := bus.ParseHandle(userFilter)
 	filterMatchesUser := slices.ContainsFunc(users, func(u bus.UserInfo) bool { return string(u.Handle) == userFilter })
 	switch {
-	case lookupErr != nil && parseErr == nil: // the lookup failed, and the filter is a username
+	case lookupErr != nil && isUsername:
 		return nil, lookupErr
 	case lookupErr != nil: // the lookup failed, but the filter works without it
 		a.Infof("WARNING: cannot look up usernames, so users are shown by their keys: %v", lookupErr)
-	case parseErr == nil && !filterMatchesUser: // the filter is a username that nobody has
+	case isUsername && !filterMatchesUser:
 		return nil, bus.E(bus.NotFound, "there is no user %s", userFilter).WithHint("unibusctl user list")
 	}
 	return usernames, nil
