@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 
@@ -9,7 +10,35 @@ import (
 )
 
 // The requests in this file are confined to one application account, so its owners may send them as well as admins. A
-// node of an earlier release rejects them with a bus.Invalid error.
+// node of an earlier release rejects them with a bus.Invalid error, or with the reason bus.ReasonNoRoute.
+
+// CreateService creates a machine user that is confined to an application account, and has no usable key. Give it a login
+// token or a workload login. name must start with the account's name and a hyphen, and grant may set only permissions, an
+// expiry and a connection limit.
+//
+// If the service exists, nothing changes and the result's Already is true. The request is retried if its response is lost.
+func (c *Client) CreateService(ctx context.Context, account bus.AppAccount, name bus.Handle, grant bus.GrantChange) (bus.Change, error) {
+	return sendService[bus.Change](ctx, c, http.MethodPut, servicePath(account, name), grant)
+}
+
+// PreviewService returns the access that CreateService would give, or the error with which it would be rejected. It
+// changes nothing.
+func (c *Client) PreviewService(ctx context.Context, account bus.AppAccount, name bus.Handle, grant bus.GrantChange) (bus.AccessPreview, error) {
+	return sendService[bus.AccessPreview](ctx, c, http.MethodPost, servicePath(account, name).join("/preview"), grant)
+}
+
+// sendService sends the request that creates or previews a service. It ignores the fields of grant that are meaningless
+// for a new user whose only account is delegated and the default.
+func sendService[T any](ctx context.Context, c *Client, method string, path apiPath, grant bus.GrantChange) (T, error) {
+	in := apibody.CreateService{Rights: grant.Rights, ExpiresAt: grant.ExpiresAt, MaxConnections: (*int)(grant.MaxConnections)}
+	return sendIdempotent[T](ctx, c, method, path, in)
+}
+
+func servicePath(account bus.AppAccount, name bus.Handle) apiPath {
+	_, accountErr := bus.ParseAppAccount(string(account))
+	_, nameErr := bus.ParseHandle(string(name))
+	return apiPath{"/v1/app-accounts/" + string(account) + "/services/" + string(name), cmp.Or(accountErr, nameErr)}
+}
 
 // AccountInvites returns the invites whose users get an application account as their home, newest first.
 func (c *Client) AccountInvites(ctx context.Context, account bus.AppAccount) ([]bus.InviteInfo, error) {

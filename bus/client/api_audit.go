@@ -12,7 +12,7 @@ import (
 )
 
 // Audit returns one page of the audit log, oldest first. To get the following page, call it again with q.After set to
-// next. On the last page, next is empty. Only admins may call it.
+// next. On the last page, next is empty. Admins and auditors may call it, and the owners of q.Account.
 func (c *Client) Audit(ctx context.Context, q bus.AuditQuery) (records []bus.AuditRecord, next string, err error) {
 	out, err := getJSON[struct {
 		Records []bus.AuditRecord

@@ -21,7 +21,7 @@ func (c *Client) CreateInvite(ctx context.Context, i bus.NewInvite) (bus.InviteC
 	i.Accounts = bus.AccountsWithDefaults(i.Accounts) // during an upgrade, a node that lacks these defaults may answer
 	in := apibody.CreateInvite{
 		Role: i.Role, Handle: i.Handle, Rooms: i.Rooms, Reusable: i.Reusable, Accounts: i.Accounts, DefaultAccount: i.DefaultAccount,
-		ExpiresIn: apibody.Seconds(i.TTL), Access: apibody.Seconds(i.Access), AccessUntil: i.Until,
+		ExpiresIn: apibody.Seconds(i.TTL), Access: apibody.Seconds(i.Access), AccessUntil: i.Until, Home: i.Home,
 	}
 	out, err := postOnce[struct{ Invite bus.InviteCreated }](ctx, c, pathOf("/v1/invites"), in)
 	return out.Invite, err

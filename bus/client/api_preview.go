@@ -8,8 +8,8 @@ import (
 )
 
 // PreviewGrant returns a user's access to an application account before and after change, or the error with which
-// GrantAccount would reject it. It changes nothing. Only admins may call it. A node that is too old to support it
-// returns an error with the reason [bus.ReasonNoRoute].
+// GrantAccount would reject it. It changes nothing. Admins and the account's owners may call it. A node that is too old
+// to support it returns an error with the reason [bus.ReasonNoRoute].
 func (c *Client) PreviewGrant(ctx context.Context, account bus.AppAccount, user string, change bus.GrantChange) (bus.AccessPreview, error) {
 	change, err := c.withGrantDefaults(ctx, account, user, change)
 	if err != nil {

@@ -75,6 +75,7 @@ func (c *Client) PatchUser(ctx context.Context, user string, p bus.UserPatch) (b
 	in := apibody.PatchUser{
 		Handle: p.Handle, Role: p.Role, ExpiresAt: apibody.PatchTime{Set: p.Expires, Value: p.ExpiresAt},
 		Budget: p.Budget, Machine: p.Machine, NoAccount: p.NoAccount, NoDefaultAccount: p.NoDefaultAccount, DisableKey: p.DisableKey,
+		Home: p.Home, NoHome: p.NoHome,
 	}
 	return patchRecord(ctx, c, userPath(user), in, p.Revision)
 }

@@ -10,7 +10,8 @@ import (
 )
 
 // Issuers returns the registered token issuers, sorted by name. An issuer is a platform, such as Kubernetes or GitHub
-// Actions, whose tokens workloads can use to log in. Admins and auditors may call it.
+// Actions, whose tokens workloads can use to log in. Admins and auditors may call it. An account's owners get only the
+// names and URLs.
 func (c *Client) Issuers(ctx context.Context) ([]bus.IssuerInfo, error) {
 	out, err := getJSON[struct{ Issuers []bus.IssuerInfo }](ctx, c, pathOf("/v1/issuers"))
 	return out.Issuers, err
@@ -61,7 +62,7 @@ func (c *Client) WorkloadLogins(ctx context.Context, user string) ([]bus.Workloa
 //
 // To change an existing login's rule, set replace. This closes the login's connections.
 //
-// Only admins may call it. The request is retried if its response is lost.
+// Admins may call it, and an account's owners for its services. The request is retried if its response is lost.
 func (c *Client) SetWorkloadLogin(ctx context.Context, user, name string, r bus.WorkloadRule, replace bool) (bus.Change, error) {
 	if err := r.Validate(); err != nil {
 		return bus.Change{}, err
@@ -71,8 +72,8 @@ func (c *Client) SetWorkloadLogin(ctx context.Context, user, name string, r bus.
 }
 
 // RevokeWorkloadLogin revokes a workload login and closes its connections. Tokens issued before the revocation never
-// work again, even if you create a new login with the same name. Only admins may call it. The request is retried if its
-// response is lost.
+// work again, even if you create a new login with the same name. Admins and the owners of its account may call it. The
+// request is retried if its response is lost.
 func (c *Client) RevokeWorkloadLogin(ctx context.Context, user, name string) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodDelete, workloadPath(user, name), nil)
 }

@@ -81,7 +81,7 @@ func (c *Cluster) newHTTPRequest(ctx context.Context, i int, r Request) (req *ht
 	req.Header.Set("Accept", "application/json, application/problem+json")
 
 	// Tell the node which newer features this client understands.
-	req.Header.Set(protocol.FeaturesHeader, protocol.TopicsFeature+","+protocol.AuditorFeature+","+protocol.RightsFeature+","+protocol.ReadStreamFeature)
+	req.Header.Set(protocol.FeaturesHeader, features)
 	if len(r.Body) > 0 {
 		req.Header.Set("Content-Type", "application/json")
 	}
@@ -150,3 +150,7 @@ func (c *Cluster) CorrectClock(node int, resp *Response) bool {
 	}
 	return true
 }
+
+// features is the value of protocol.FeaturesHeader.
+const features = protocol.TopicsFeature + "," + protocol.AuditorFeature + "," + protocol.RightsFeature + "," +
+	protocol.ReadStreamFeature + "," + protocol.OwnersFeature

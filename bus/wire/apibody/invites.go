@@ -19,6 +19,7 @@ type CreateInvite struct {
 
 	Accounts       []bus.AccountAccess `json:"app_accounts,omitempty" doc:"The application accounts that each user who joins is given access to."`
 	DefaultAccount bus.AppAccount      `json:"default_app_account,omitempty" doc:"The account that the new user connects to when they log in with only their nkey. It must be one of app_accounts, and the invite must not include any rooms."`
+	Home           bus.AppAccount      `json:"home,omitempty" doc:"Confines the new user to this application account, which must be the only one in app_accounts. An owner's invite always does so."`
 }
 
 // Enroll is the body of POST /v1/enroll.

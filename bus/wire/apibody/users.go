@@ -26,6 +26,9 @@ type PatchUser struct {
 
 	NoDefaultAccount bool `json:"no_default_app_account,omitempty" doc:"Set to true to clear the user's default account, so that logging in with only their nkey connects them to the rooms again."`
 	DisableKey       bool `json:"disable_key,omitempty" doc:"Set to true to permanently disable a machine user's key, and revoke the login tokens that it created with that key."`
+
+	Home   bus.AppAccount `json:"home,omitempty" doc:"Confines a machine user with a disabled key to this application account, and lets its owners manage the user's tokens and workload logins."`
+	NoHome bool           `json:"no_home,omitempty" doc:"Set to true to release the user from their home account. The path must name the user by their public key."`
 }
 
 // RotateUser is the body of POST /v1/users/{user}/rotate.

@@ -21,3 +21,8 @@ const ReplaceMemberFeature = "replace-member"
 // AuditorFeature is the entry of FeaturesHeader with which a client says that it knows the role Auditor. Other clients see an
 // auditor as a Member, with IsAuditor set.
 const AuditorFeature = "auditor"
+
+// OwnersFeature is the entry of FeaturesHeader with which a client says that it knows account owners, and won't prune what they
+// control. Other clients see the mode of an owner's permissions as [bus.AccountExtended], and can't list all invites once the
+// cluster has owners.
+const OwnersFeature = "owners"
