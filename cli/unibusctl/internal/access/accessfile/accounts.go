@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"maps"
 	"reflect"
 	"slices"
 	"time"
@@ -17,8 +16,8 @@ import (
 // Account is one application account's entry in an access file: who may use it. The operator declares the account itself in the
 // inventory.
 type Account struct {
-	Users  largeMap[bus.Handle, Grant] `yaml:"users,omitempty" json:"users,omitempty"`
-	Groups map[string]Grant            `yaml:"groups,omitempty" json:"groups,omitempty"` // by the name of a group in the section sso
+	Users  map[bus.Handle]Grant `yaml:"users,omitempty" json:"users,omitempty"`
+	Groups map[string]Grant     `yaml:"groups,omitempty" json:"groups,omitempty"` // by the name of a group in the section sso
 }
 
 // readOnlyAccess is the value of the field access that stands for bus.ReadOnlyRights. The cluster has no such mode.
@@ -249,7 +248,7 @@ func (f *File) EnsureAccount(name bus.AppAccount) Account {
 // MentionsAccounts reports whether f has anything that needs Version3.
 func (f File) MentionsAccounts() bool {
 	hasDefault := func(u User) bool { return u.DefaultAccount != "" }
-	return f.Accounts != nil || slices.ContainsFunc(slices.Collect(maps.Values(f.Users)), hasDefault)
+	return f.Accounts != nil || hasValue(f.Users, hasDefault)
 }
 
 // groupAccounts returns the account grants that a single sign-on group has after f is applied, given its current ones.

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"regexp"
 	"slices"
 	"strconv"
@@ -24,9 +23,9 @@ type File struct {
 	// Version determines what a missing setting means: see SettingOrDefault. A file without one has version 1.
 	Version int `yaml:"version,omitempty" json:"version,omitempty"`
 
-	SSO   *SSO                       `yaml:"sso,omitempty" json:"sso,omitempty"`
-	Users largeMap[bus.Handle, User] `yaml:"users,omitempty" json:"users,omitempty"`
-	Rooms map[bus.RoomID]Room        `yaml:"rooms,omitempty" json:"rooms,omitempty"`
+	SSO   *SSO                `yaml:"sso,omitempty" json:"sso,omitempty"`
+	Users map[bus.Handle]User `yaml:"users,omitempty" json:"users,omitempty"`
+	Rooms map[bus.RoomID]Room `yaml:"rooms,omitempty" json:"rooms,omitempty"`
 
 	Accounts map[bus.AppAccount]Account `yaml:"accounts,omitempty" json:"accounts,omitempty"` // from Version3 on
 	Invites  []Invite                   `yaml:"invites,omitempty" json:"invites,omitempty"`   // from Version3 on
@@ -99,9 +98,9 @@ type Room struct {
 	// of an existing room unchanged, and restricts a new room.
 	RestrictQueues *bool `yaml:"restrict_queues,omitempty" json:"restrict_queues,omitempty"`
 
-	Members largeMap[bus.Handle, Member] `yaml:"members,omitempty" json:"members,omitempty"` // role of each member, in the format described at membership
-	Hooks   map[bus.HookName]Hook        `yaml:"hooks,omitempty" json:"hooks,omitempty"`
-	Queues  map[string]Queue             `yaml:"queues,omitempty" json:"queues,omitempty"` // from Version3 on
+	Members map[bus.Handle]Member `yaml:"members,omitempty" json:"members,omitempty"` // role of each member, in the format described at membership
+	Hooks   map[bus.HookName]Hook `yaml:"hooks,omitempty" json:"hooks,omitempty"`
+	Queues  map[string]Queue      `yaml:"queues,omitempty" json:"queues,omitempty"` // from Version3 on
 }
 
 // Hook is one webhook's entry in an access file. Only Expires can change after the webhook is created.
@@ -114,9 +113,6 @@ type Hook struct {
 	Expires  string `yaml:"expires,omitempty" json:"expires,omitempty"`   // a time, or never; empty: unchanged, and never for a new one
 }
 
-// maxFileBytes is the maximum size of an access file, enough for several hundred thousand lines.
-const maxFileBytes = 16 << 20
-
 // Parse parses an access file. It rejects the whole file on any error, because a skipped line could be the one that removes
 // access, or could name a member whom Options.Prune would then remove.
 func Parse(r io.Reader) (File, error) {
@@ -128,8 +124,7 @@ func parse(r io.Reader, root *yaml.Node) (f File, err error) {
 	text, err := userfile.ReadAll(r, maxFileBytes)
 	switch {
 	case errors.Is(err, userfile.ErrFileTooLarge):
-		return f, bus.E(bus.Invalid, "nothing was changed: the file is larger than %d MiB", maxFileBytes>>20).
-			WithHint("split the file, and pass all the parts to one apply command")
+		return f, bus.E(bus.Invalid, "nothing was changed: the file is larger than %d MiB", maxFileBytes>>20).WithHint(splitFileHint)
 	case err != nil:
 		return f, bus.E(bus.Invalid, "nothing was changed: cannot read the whole file: %w", err)
 	}
@@ -138,24 +133,17 @@ func parse(r io.Reader, root *yaml.Node) (f File, err error) {
 		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
 	}
 
-	decoder := yaml.NewDecoder(bytes.NewReader(text))
-	decoder.KnownFields(true)
-	if err := decoder.Decode(&f); err != nil && !errors.Is(err, io.EOF) {
-		return f, bus.E(bus.Invalid, "nothing was changed: %w", wording.ExplainSyntax(string(text), explainTypeError(fixErrorLine(err))))
+	if err := parseTree(text, root); err != nil {
+		return f, err
 	}
-
-	var next yaml.Node
-	switch err := decoder.Decode(&next); {
-	case err == nil:
-		return f, bus.E(bus.Invalid, "nothing was changed: the file has more than one document: the second begins at line %d", next.Line)
-	case !errors.Is(err, io.EOF):
-		return f, bus.E(bus.Invalid, "nothing was changed: %w", wording.ExplainSyntax(string(text), fixErrorLine(err)))
+	if len(root.Content) == 0 {
+		return f, f.checkSections() // reports that the file is empty
+	}
+	if f, err = decodeTree(root.Content[0]); err != nil {
+		return f, bus.E(bus.Invalid, "nothing was changed: %w", wording.ExplainSyntax(string(text), explainTypeError(err)))
 	}
 
 	// Decoding hides some mistakes, such as empty values, so look for those in the YAML tree.
-	if err := yaml.Unmarshal(text, root); err != nil {
-		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
-	}
 	if err := checkValues(root, nil); err != nil {
 		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
 	}
@@ -164,6 +152,31 @@ func parse(r io.Reader, root *yaml.Node) (f File, err error) {
 	}
 
 	return f, f.checkSections()
+}
+
+// parseTree parses text, which must have at most one YAML document and stay within the limits, into root.
+func parseTree(text []byte, root *yaml.Node) error {
+	if err := checkTextLimits(text); err != nil {
+		return limitError(err)
+	}
+
+	decoder := yaml.NewDecoder(bytes.NewReader(text))
+	if err := decoder.Decode(root); err != nil && !errors.Is(err, io.EOF) {
+		return bus.E(bus.Invalid, "nothing was changed: %w", wording.ExplainSyntax(string(text), fixErrorLine(err)))
+	}
+
+	var next yaml.Node
+	switch err := decoder.Decode(&next); {
+	case err == nil:
+		return bus.E(bus.Invalid, "nothing was changed: the file has more than one document: the second begins at line %d", next.Line)
+	case !errors.Is(err, io.EOF):
+		return bus.E(bus.Invalid, "nothing was changed: %w", wording.ExplainSyntax(string(text), fixErrorLine(err)))
+	}
+
+	if err := new(treeSize).add(root, 0, 0); err != nil {
+		return limitError(err)
+	}
+	return nil
 }
 
 // checkSections returns an error if f is empty, or if its version doesn't support everything in it.
@@ -191,7 +204,17 @@ func (f File) checkSections() error {
 // MentionsQueuesOrInvites reports whether f has queues or reusable invites, which need Version3.
 func (f File) MentionsQueuesOrInvites() bool {
 	hasQueues := func(r Room) bool { return r.Queues != nil }
-	return f.Invites != nil || slices.ContainsFunc(slices.Collect(maps.Values(f.Rooms)), hasQueues)
+	return f.Invites != nil || hasValue(f.Rooms, hasQueues)
+}
+
+// hasValue reports whether any value of m matches.
+func hasValue[K comparable, V any](m map[K]V, matches func(V) bool) bool {
+	for _, value := range m {
+		if matches(value) {
+			return true
+		}
+	}
+	return false
 }
 
 // zeroBasedErrorPattern matches the YAML errors whose line numbers start at 0. For line 0 the parser omits the number.
@@ -233,9 +256,7 @@ func checkValues(n *yaml.Node, path []string) error {
 		value := n.Content[i+1]
 
 		// Check the name, following a YAML alias (*name) if it is one.
-		if name.Kind == yaml.AliasNode {
-			name = name.Alias
-		}
+		name = resolveAlias(name)
 		if name.ShortTag() == "!!null" {
 			return fmt.Errorf("line %d: a name is missing before the colon; if the name really is null, put it in quotes: \"null\"", n.Content[i].Line)
 		}
@@ -246,9 +267,7 @@ func checkValues(n *yaml.Node, path []string) error {
 		}
 
 		// Check the value. A setting must have one, although "" is valid for a few. A section may be empty.
-		if value.Kind == yaml.AliasNode {
-			value = value.Alias
-		}
+		value = resolveAlias(value)
 		isBlank := value.Kind == yaml.ScalarNode && value.Value == "" && !slices.Contains(blankableSettings, name.Value)
 		if (value.ShortTag() == "!!null" || isBlank) && requiresValue(valuePath) {
 			return fmt.Errorf("line %d: %s has no value%s", name.Line, name.Value, strayCommaHint(n, name))

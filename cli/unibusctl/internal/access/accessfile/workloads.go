@@ -51,7 +51,7 @@ func (w WorkloadLogin) Rule() (r bus.WorkloadRule, err error) {
 // MentionsWorkloads reports whether f has issuers or workload logins, which need Version3.
 func (f File) MentionsWorkloads() bool {
 	hasLogins := func(u User) bool { return u.WorkloadLogins != nil }
-	return f.Issuers != nil || slices.ContainsFunc(slices.Collect(maps.Values(f.Users)), hasLogins)
+	return f.Issuers != nil || hasValue(f.Users, hasLogins)
 }
 
 // readKeyFiles replaces each issuer's keys setting that is a file name with the text of that file. A relative name is

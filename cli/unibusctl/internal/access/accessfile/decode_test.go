@@ -32,3 +32,17 @@ func TestLargeFileIsParsedStrictly(t *testing.T) {
 		}
 	}
 }
+
+// An entry overrules the one that a merge key brings in, and an earlier merged mapping overrules a later one.
+func TestOwnEntryOverrulesMergedOne(t *testing.T) {
+	f, err := Parse(strings.NewReader(`version: 3
+accounts:
+  dev: {users: &team {ann: full, bob: full, cy: full}}
+  shop: {users: {<<: [{bob: subscribe-only}, *team], ann: read-only}}
+tests: {ann: can publish a in dev, ann: cannot publish a in shop}
+`))
+	users := f.Accounts["shop"].Users
+	if err != nil || users["ann"].Access != "read-only" || users["bob"].Access != "subscribe-only" || users["cy"].Access != "full" || len(f.Tests) != 2 {
+		t.Errorf("%+v, %d tests: %v", users, len(f.Tests), err)
+	}
+}
