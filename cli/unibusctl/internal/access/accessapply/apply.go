@@ -39,9 +39,12 @@ type Cluster interface {
 
 // ApplyOptions configures Apply.
 type ApplyOptions struct {
-	accessplan.Options // Apply sets Options.LostSecrets and Options.Preview itself
+	accessplan.Options // Apply sets LostSecrets, Preview and CheckGrant itself
 	Check              bool
 	Direct             bool // the file is applied with --direct, by an operator rather than a user
+	// Account, if set, makes the file an account file: one for only this application account. It needs AccountAPI.
+	Account    bus.AppAccount
+	AccountAPI AccountAPI
 	// SkipIssuerCheck accepts a new identity provider without asking it for its configuration.
 	SkipIssuerCheck bool
 	// AfterWrite returns a note to print after the last change has been made, or "" if there is none.
@@ -133,6 +136,12 @@ type applier struct {
 // step fails, Apply plans again from the current state, up to maxApplyAttempts times. It succeeds only if a last comparison
 // finds nothing left to do.
 func Apply(ctx context.Context, con dialog.Console, cluster Cluster, f accessfile.File, o ApplyOptions) error {
+	if o.Account != "" {
+		if err := f.CheckAccountFile(o.Account); err != nil {
+			return err
+		}
+	}
+
 	a := &applier{
 		Console: con, ApplyOptions: o, cluster: cluster, file: f, rooms: append([]bus.RoomID{}, slices.Sorted(maps.Keys(f.Rooms))...),
 		result: ApplyResult{Steps: []appliedStep{}, Joins: []appliedJoin{}, Hooks: []appliedHook{}, Invites: []appliedInvite{}},
@@ -185,7 +194,7 @@ func (a *applier) converge(ctx context.Context, plan accessplan.Plan) error {
 			}
 			if attempt >= maxApplyAttempts {
 				return bus.E(bus.Conflict, "the cluster's state keeps changing during apply, so it still "+
-					"doesn't match the file").WithHint("unibusctl audit list")
+					"doesn't match the file").WithHint("%s", bus.ShellLiteral(a.withAccountFlag("unibusctl audit list")))
 			}
 			a.Infof("after comparing the state with the file again, apply found more to do: %s", wording.Pluralize(len(plan.Steps), "change"))
 		case !isWorthRetrying(err), attempt >= maxApplyAttempts, ctx.Err() != nil: // failed for good
@@ -233,6 +242,9 @@ func (a *applier) makePlan(ctx context.Context) (accessplan.Plan, error) {
 
 	options := a.Options
 	options.Preview = func(request bus.PlanRequest) (bus.PlanPreview, error) { return a.preview(ctx, request) }
+	options.CheckGrant = func(user bus.Handle, isNewService bool, request bus.GrantChange) error {
+		return a.checkGrant(ctx, user, isNewService, request)
+	}
 	return accessplan.MakePlan(a.file, state, options)
 }
 
@@ -254,25 +266,29 @@ func (a *applier) preview(ctx context.Context, request bus.PlanRequest) (bus.Pla
 func (a *applier) readState(ctx context.Context) (accessplan.State, error) {
 	ctx, cancel := a.WithTimeout(ctx, StateTimeout)
 	defer cancel()
-	hasAccountsAndQueues := a.file.Version >= accessfile.Version3 // earlier files can't describe them
+	if a.Account != "" {
+		return a.readAccountState(ctx)
+	}
 
-	state, err := ReadState(ctx, a.cluster, a.Now(), a.Direct, append(slices.Clip(a.rooms), a.file.Tests.Rooms()...))
+	hasAccountsAndQueues := a.file.Version >= accessfile.Version3 // earlier files can't describe them
+	state, err := a.readLists(ctx)
 	if err != nil {
 		return state, err
 	}
+
+	// Whether these are needed depends on the lists.
 	if err := readLimits(ctx, &state, a.cluster, a.file); err != nil {
 		return state, err
 	}
 	if a.needsSSO(state) {
-		if err := ReadSSO(ctx, &state, a.Accounts); err != nil {
+		if err := readSSO(ctx, &state, a.Accounts); err != nil {
 			return state, err
 		}
 	}
-	if hasAccountsAndQueues {
-		readDeclaredAccounts(ctx, &state, a.Grants, a.file)
-	}
-	if err := a.readLogins(ctx, &state); err != nil {
-		return state, err
+	if state.NeedsTokens(a.file) {
+		if err := readTokens(ctx, &state, a.Grants); err != nil {
+			return state, err
+		}
 	}
 	if err := a.checkIssuer(ctx, state.SSO); err != nil {
 		return state, err
@@ -285,26 +301,40 @@ func (a *applier) readState(ctx context.Context) (accessplan.State, error) {
 	}
 
 	// The queues come last, because a broken stream may use up the time.
-	err = ReadQueues(ctx, &state, a.Queues)
+	err = readQueues(ctx, &state, a.Queues)
 	readConsumerUsage(ctx, &state, a.Queues, a.file)
 	return state, err
 }
 
-// readLogins reads the grants, login tokens and workload logins into state. A file of any version can end them.
-func (a *applier) readLogins(ctx context.Context, state *accessplan.State) error {
-	if err := ReadGrants(ctx, state, a.Grants); err != nil {
-		return err
+// readLists reads the lists that every plan needs. A file of any version can end grants and workload logins.
+func (a *applier) readLists(ctx context.Context) (accessplan.State, error) {
+	s := accessplan.State{Now: a.Now()}
+	if !a.Direct {
+		me, err := a.cluster.Me(ctx)
+		if err != nil {
+			return s, err
+		}
+		if err := redirectOwner(me, bus.Command("unibusctl apply %s", a.Invoked().Args)); err != nil {
+			return s, err
+		}
+		s.Caller = me.Handle
 	}
-	if err := readEndedGrants(ctx, state, a.Grants, a.file); err != nil {
-		return err
-	}
-	if err := readTokens(ctx, state, a.Grants); err != nil {
-		return err
-	}
-	if a.Workloads == nil {
-		return nil
-	}
-	return ReadWorkloads(ctx, state, a.Workloads)
+
+	err := readConcurrently(
+		func() error { return readUsers(ctx, &s, a.cluster) },
+		func() error { return readInvitesAndHooks(ctx, &s, a.cluster) },
+		func() error {
+			return readRooms(ctx, &s, a.cluster, append(slices.Clip(a.rooms), a.file.Tests.Rooms()...))
+		},
+		func() error { return readGrants(ctx, &s, a.Grants) },
+		func() error { return readWorkloads(ctx, &s, a.Workloads) },
+		func() error {
+			s.FormerNames, _ = a.cluster.FormerNames(ctx) // best effort: the cluster itself rejects former names later
+			readDeclaredAccounts(ctx, &s, a.Grants, a.file)
+			return nil
+		},
+	)
+	return s, err
 }
 
 // needsSSO reports whether the plan can depend on the settings of single sign-on.
@@ -419,9 +449,9 @@ func (a *applier) printPlan(p accessplan.Plan) error {
 		a.Infof("applying this file with --yes would be refused: %v", p.Obstacle)
 		return bus.E(bus.Conflict, "%s needed", wording.CountAre(len(p.Steps), "change")).WithHint("%s", bus.ShellLiteral(p.Obstacle.Hint))
 	case a.Check && a.Prune:
-		return bus.E(bus.Conflict, "%s needed", wording.CountAre(len(p.Steps), "change")).WithHint("unibusctl apply %s --prune --yes", a.Invoked().Args)
+		return bus.E(bus.Conflict, "%s needed", wording.CountAre(len(p.Steps), "change")).WithHint(a.withAccountFlag("unibusctl apply %s")+" --prune --yes", a.Invoked().Args)
 	case a.Check:
-		return bus.E(bus.Conflict, "%s needed", wording.CountAre(len(p.Steps), "change")).WithHint("unibusctl apply %s --yes", a.Invoked().Args)
+		return bus.E(bus.Conflict, "%s needed", wording.CountAre(len(p.Steps), "change")).WithHint(a.withAccountFlag("unibusctl apply %s")+" --yes", a.Invoked().Args)
 	case p.Obstacle != nil:
 		a.Infof("nothing was changed, and --yes would be refused: %v", p.Obstacle)
 		if p.Obstacle.Code != bus.Forbidden { // the mistake is in the file, not in the caller's permissions
@@ -633,9 +663,13 @@ func (a *applier) unconfirmedError() error {
 	if len(descriptions) == 0 {
 		return nil
 	}
+	statusCommand := "unibusctl cluster status"
+	if a.Account != "" {
+		statusCommand = "unibusctl status" // an owner may not ask about the nodes
+	}
 	return bus.E(bus.Unavailable, "some nodes did not confirm the following changes, and rerunning apply may not be enough to fix that: %s",
 		strings.Join(descriptions, "; ")).
-		WithHint("%s", bus.ShellLiteral(cmp.Or(strings.Join(commands, "; "), "unibusctl cluster status")))
+		WithHint("%s", bus.ShellLiteral(cmp.Or(strings.Join(commands, "; "), statusCommand)))
 }
 
 // reportFailure prints the partial result of a run that failed with err. The result must be printed because it contains

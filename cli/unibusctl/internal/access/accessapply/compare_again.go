@@ -85,7 +85,8 @@ func (a *applier) checkForConcurrentChanges(plan accessplan.Plan) error {
 		return nil
 	}
 	return bus.E(bus.Conflict, "somebody else changed the cluster during apply, so it doesn't match the file. These changes are still needed: %s",
-		wording.JoinFirst(conflicting, accessfile.MaxReportedMistakes, len(conflicting))).WithHint("unibusctl audit list")
+		wording.JoinFirst(conflicting, accessfile.MaxReportedMistakes, len(conflicting))).
+		WithHint("%s", bus.ShellLiteral(a.withAccountFlag("unibusctl audit list")))
 }
 
 // withdrawDuplicateInvites withdraws each invite that this run created after a concurrent run had created the same one.
@@ -116,7 +117,7 @@ func (a *applier) withdrawDuplicateInvites(ctx context.Context, s accessplan.Sta
 		return nil
 	}
 	return bus.E(bus.Conflict, "somebody else created the same invites at the same time, so this run withdrew its duplicates: %s",
-		strings.Join(withdrawn, "; ")).WithHint("unibusctl invite list")
+		strings.Join(withdrawn, "; ")).WithHint("%s", bus.ShellLiteral(a.withAccountFlag("unibusctl invite list")))
 }
 
 // hasEarlierInvite reports whether somebody else created an invite equivalent to ours during this run, and did so

@@ -6,18 +6,30 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/lists"
 	"unibus.internal/cli/unibusctl/internal/access/accessfile"
 	"unibus.internal/cli/unibusctl/internal/access/accessplan"
 	"unibus.internal/internal/control/admin"
 )
 
-// ReadGrants reads the cluster's grants into s.
-func ReadGrants(ctx context.Context, s *accessplan.State, from accessplan.Grants) (err error) {
-	s.Grants, err = from.Grants(ctx, bus.GrantQuery{})
+// grantLister lists the grants for application accounts.
+type grantLister interface {
+	Grants(ctx context.Context, q bus.GrantQuery) ([]bus.GrantInfo, error)
+}
+
+// readGrants reads the current and the ended grants into s: those of s.Account if that is set, and otherwise all.
+func readGrants(ctx context.Context, s *accessplan.State, from grantLister) error {
+	all, err := from.Grants(ctx, bus.GrantQuery{Account: s.Account, All: true})
+
+	// Skip users who are themselves revoked, since a plan gives them nothing.
+	all = slices.DeleteFunc(all, func(g bus.GrantInfo) bool { return g.Status == bus.Revoked })
+	hasEnded := func(g bus.GrantInfo) bool { return g.Ended }
+	s.EndedGrants = lists.Filter(all, hasEnded)
+	s.Grants = slices.DeleteFunc(all, hasEnded)
 	return err
 }
 
-// readTokens is like ReadGrants, for the login tokens.
+// readTokens reads the cluster's login tokens into s.
 func readTokens(ctx context.Context, s *accessplan.State, from accessplan.Grants) (err error) {
 	s.Tokens, err = from.LoginTokens(ctx, "")
 	return err
@@ -31,7 +43,7 @@ func readDeclaredAccounts(ctx context.Context, s *accessplan.State, from accessp
 		return
 	}
 
-	list, err := from.AppAccounts(ctx, bus.AppAccountQuery{})
+	list, err := from.AppAccounts(ctx, bus.AppAccountQuery{Account: s.Account})
 	if err != nil {
 		// Leave the accounts unknown. The cluster checks each grant again, and unresponsive servers must not keep a
 		// file from taking access away.
@@ -72,10 +84,10 @@ func readConsumerUsage(ctx context.Context, s *accessplan.State, source accesspl
 // queueReadTimeout is a little longer than a node waits for the leader of a queue.
 const queueReadTimeout = 15 * time.Second
 
-// ReadQueues reads the work queues of the rooms whose members are in s. source is nil with --direct. A room that fails
+// readQueues reads the work queues of the rooms whose members are in s. source is nil with --direct. A room that fails
 // goes into s.UnreadQueues instead of causing an error, because a broken stream must not keep a file from taking access
 // away.
-func ReadQueues(ctx context.Context, s *accessplan.State, source accessplan.Queues) error {
+func readQueues(ctx context.Context, s *accessplan.State, source accessplan.Queues) error {
 	s.Queues = map[bus.RoomID][]bus.ConfiguredQueue{}
 	s.UnreadQueues = map[bus.RoomID]error{}
 	rooms := slices.DeleteFunc(slices.Clone(s.Rooms),
@@ -107,15 +119,15 @@ func ReadQueues(ctx context.Context, s *accessplan.State, source accessplan.Queu
 		})
 }
 
-// ReadSSO reads the cluster's single sign-on settings into s.
-func ReadSSO(ctx context.Context, s *accessplan.State, from admin.Accounts) error {
+// readSSO reads the cluster's single sign-on settings into s.
+func readSSO(ctx context.Context, s *accessplan.State, from admin.Accounts) error {
 	settings, err := from.SSO(ctx)
 	s.SSO = settings.SSOSettings
 	return err
 }
 
-// ReadWorkloads reads the cluster's issuers and workload logins into s.
-func ReadWorkloads(ctx context.Context, s *accessplan.State, from accessplan.Workloads) (err error) {
+// readWorkloads reads the cluster's issuers and workload logins into s.
+func readWorkloads(ctx context.Context, s *accessplan.State, from accessplan.Workloads) (err error) {
 	s.Issuers, err = from.Issuers(ctx)
 	if err != nil || len(s.Issuers) == 0 { // without an issuer, no workload login can be valid
 		return err

@@ -1,8 +1,10 @@
 package accessapply
 
 import (
+	"cmp"
 	"context"
 	"slices"
+	"sync"
 	"time"
 
 	"unibus.internal/bus"
@@ -16,43 +18,71 @@ import (
 
 // This file reads the state of a cluster: its users, rooms and limits. read_sections.go reads what only some files need.
 
-// ReadState reads the current state of a cluster for comparison with an access file. It reads the members of the given rooms
-// only, or of all rooms if rooms is nil. direct means that the caller is an operator rather than a user.
-func ReadState(ctx context.Context, cluster Cluster, now time.Time, direct bool, rooms []bus.RoomID) (s accessplan.State, err error) {
-	s.Now = now
-	if !direct {
-		me, err := cluster.Me(ctx)
-		if err != nil {
-			return s, err
-		}
-		s.Caller = me.Handle
+// ReadForExport reads everything that an export describes. Of o, it uses only Account and the parts of the API.
+func ReadForExport(ctx context.Context, cluster Cluster, o ApplyOptions, now time.Time) (accessplan.State, error) {
+	if o.Account != "" {
+		return readAccount(ctx, o.AccountAPI, o.Account, now)
 	}
 
-	if s.Users, err = cluster.AllUsers(ctx, bus.UserQuery{}); err != nil {
+	s := accessplan.State{Now: now}
+	err := readConcurrently(
+		func() error { return readUsers(ctx, &s, cluster) },
+		func() error { return readInvitesAndHooks(ctx, &s, cluster) },
+		func() error { return readRooms(ctx, &s, cluster, nil /* all rooms */) },
+		func() error { return readSSO(ctx, &s, o.Accounts) },
+		func() error { return readGrants(ctx, &s, o.Grants) },
+		func() error { return readWorkloads(ctx, &s, o.Workloads) },
+	)
+	if bus.CodeOf(err) == bus.Forbidden {
+		me, _ := cluster.Me(ctx) // without it, the error only lacks its hint
+		return s, cmp.Or(redirectOwner(me, "unibusctl access export"), err)
+	}
+	if err != nil {
 		return s, err
 	}
-	s.Users = slices.DeleteFunc(s.Users, func(u bus.UserInfo) bool { return u.Kind().IsHook() }) // hooks are managed with their room
-	s.Users = withoutPendingKeys(s.Users)
+	return s, readQueues(ctx, &s, o.Queues)
+}
 
+// readConcurrently calls all reads at once, and returns the error of the first in the list that has failed. Each read
+// must set its own fields of the state, and use none that another sets.
+func readConcurrently(reads ...func() error) error {
+	errs := make([]error, len(reads))
+	var running sync.WaitGroup
+	for i, read := range reads {
+		running.Go(func() { errs[i] = read() })
+	}
+	running.Wait()
+	return cmp.Or(errs...)
+}
+
+// readUsers reads the users into s, without hooks, which are managed with their room.
+func readUsers(ctx context.Context, s *accessplan.State, cluster Cluster) error {
+	users, err := cluster.AllUsers(ctx, bus.UserQuery{})
+	s.Users = withoutPendingKeys(slices.DeleteFunc(users, func(u bus.UserInfo) bool { return u.Kind().IsHook() }))
+	return err
+}
+
+func readInvitesAndHooks(ctx context.Context, s *accessplan.State, cluster Cluster) (err error) {
 	if s.Invites, err = cluster.Invites(ctx); err != nil {
-		return s, err
+		return err
 	}
-	if s.Hooks, err = cluster.Hooks(ctx, bus.HookQuery{}); err != nil {
-		return s, err
-	}
-	s.FormerNames, _ = cluster.FormerNames(ctx) // best effort: the cluster itself rejects former names later
+	s.Hooks, err = cluster.Hooks(ctx, bus.HookQuery{})
+	return err
+}
 
+// readRooms reads all rooms into s, with the members of the given ones, or of all if rooms is nil.
+func readRooms(ctx context.Context, s *accessplan.State, cluster Cluster, rooms []bus.RoomID) error {
 	// List all rooms, and read the members of the wanted ones. The test rooms of "unibusctl doctor" are always read,
 	// because their members identify them.
 	allRooms, err := cluster.AllRooms(ctx, bus.RoomQuery{All: true})
 	if err != nil {
-		return s, err
+		return err
 	}
 	isRequested := map[bus.RoomID]bool{}
 	for _, id := range rooms {
 		isRequested[id] = true
 	}
-	err = admin.RunConcurrently(len(allRooms), admin.MaxConcurrentChanges,
+	return admin.RunConcurrently(len(allRooms), admin.MaxConcurrentChanges,
 		func(i int) string { return string(allRooms[i].Room) }, func(i int) (bus.RoomDetail, error) {
 			detail := bus.RoomDetail{RoomInfo: allRooms[i]}
 			isWanted := rooms == nil || isRequested[detail.Room] || selftest.IsRoomName(detail.Room)
@@ -66,7 +96,6 @@ func ReadState(ctx context.Context, cluster Cluster, now time.Time, direct bool,
 			s.AddRoom(r)
 			return nil
 		})
-	return s, err
 }
 
 // withoutPendingKeys returns users without the new keys that interrupted key rotations have left behind. Such a key is
@@ -164,17 +193,4 @@ func freeRoomBytes(cluster bus.Cluster) (free int64) {
 		}
 	}
 	return free
-}
-
-// readEndedGrants loads the expired and revoked grants into s, because a new grant keeps some of their settings. They
-// are needed only if the access file f has accounts, and so may add grants.
-func readEndedGrants(ctx context.Context, s *accessplan.State, from accessplan.Grants, f accessfile.File) error {
-	if len(f.Accounts) == 0 {
-		return nil
-	}
-	all, err := from.Grants(ctx, bus.GrantQuery{All: true})
-
-	// Skip users who are themselves revoked (g.Status), since the plan gives them nothing.
-	s.EndedGrants = slices.DeleteFunc(all, func(g bus.GrantInfo) bool { return !g.Ended || g.Status == bus.Revoked })
-	return err
 }

@@ -20,8 +20,11 @@ type Account struct {
 	Groups map[string]Grant     `yaml:"groups,omitempty" json:"groups,omitempty"` // by the name of a group in the section sso
 }
 
-// readOnlyAccess is the value of the field access that stands for bus.ReadOnlyRights. The cluster has no such mode.
-const readOnlyAccess bus.AccountMode = "read-only"
+// These values of the field access stand for bus.ReadOnlyRights and bus.OwnerRights. The cluster has no such modes.
+const (
+	readOnlyAccess bus.AccountMode = "read-only"
+	ownerAccess    bus.AccountMode = bus.OwnerTerm
+)
 
 // Grant is what a user or group may do in an account. A file writes it as a mapping, or for short as just the value of the field access.
 type Grant struct {
@@ -100,6 +103,11 @@ func (g Grant) Permissions() (bus.AccountRights, error) {
 	return g.permissionsFor(bus.HandlePlaceholder)
 }
 
+// GivesOwnership reports whether the entry makes its user an owner of the account, now or after its expiry.
+func (g Grant) GivesOwnership() bool {
+	return g.Access == ownerAccess || (g.Then != nil && g.Then.Access == ownerAccess)
+}
+
 // mode returns the entry's `access` field, which may be left out if the entry lists individual permissions.
 func (g Grant) mode() (bus.AccountMode, error) {
 	hasPatterns := g.Publish != nil || g.Subscribe != nil || g.Presets != nil || g.Responses != "" || g.PrivateInbox
@@ -114,6 +122,11 @@ func (g Grant) mode() (bus.AccountMode, error) {
 	switch g.Access {
 	case "":
 		return bus.AccountPatterns, nil
+	case ownerAccess:
+		if hasPatterns {
+			return "", errors.New("an owner has full access, so `access: owner` can't be combined with other permissions")
+		}
+		return bus.AccountFull, nil
 	case bus.AccountFull, readOnlyAccess, bus.AccountSubscribeOnly, bus.AccountPatterns:
 		return g.Access, nil
 	case bus.AccountExtended:
@@ -121,7 +134,7 @@ func (g Grant) mode() (bus.AccountMode, error) {
 		// place of permissions that it can't read.
 		return g.Access, nil
 	}
-	return "", bus.E(bus.Invalid, "invalid permission mode %.40q: it must be full, read-only, subscribe-only or patterns", g.Access)
+	return "", bus.E(bus.Invalid, "invalid permission mode %.40q: it must be owner, full, read-only, subscribe-only or patterns", g.Access)
 }
 
 // sharedPermissions returns the permissions of an entry that many users share, which can have neither an expiry nor a
@@ -145,6 +158,8 @@ func (g Grant) permissionsFor(username bus.Handle) (permissions bus.AccountRight
 	if permissions.Mode, err = g.mode(); err != nil {
 		return permissions, err
 	}
+
+	permissions.Owner = g.Access == ownerAccess
 
 	// Copy the individual permissions.
 	if permissions.Publish, err = g.Publish.patterns(); err != nil {
@@ -207,6 +222,8 @@ func (p *Patterns) patterns() (bus.SubjectPatterns, error) {
 // GrantOf returns the access file entry for the permissions r, with the given expiry ("" for none).
 func GrantOf(r bus.AccountRights, expires string) Grant {
 	switch {
+	case r.Owner:
+		return Grant{Access: ownerAccess, Expires: expires}
 	case r.IsSubscribeOnlyWithQueueGroups():
 		return Grant{Access: bus.AccountSubscribeOnly, Subscribe: &Patterns{Allow: []string{bus.AnyQueueGroup}}, Expires: expires}
 	case r.IsSubscribeOnly():

@@ -111,7 +111,8 @@ var fieldHelp = map[reflect.Type]map[string]string{
 	},
 	reflect.TypeFor[Account](): {"users": "Grants by handle.", "groups": "Grants by group of the section sso."},
 	reflect.TypeFor[grantFields](): {
-		"access":    "Leave it out if there are patterns. Only read-only can be combined with subscriptions, deny rules and presets for reading.",
+		"access": "Leave it out if there are patterns. An owner has full access and manages the account's users, which a reusable invite " +
+			"can't grant. Only read-only can be combined with subscriptions, deny rules and presets for reading.",
 		"publish":   "NATS patterns for publishing.",
 		"subscribe": "NATS patterns for subscribing. A queue group may follow a pattern after a space.",
 		"expires":   "A date or time. Default: never.",
@@ -202,7 +203,7 @@ func allowEmpty(s *jsonschema.Schema) {
 func generateSchema(t *testing.T) *jsonschema.Schema {
 	type fields = map[string]*jsonschema.Schema
 	roomRole := enumOf(bus.Reader, bus.Writer, bus.Owner)
-	mode := enumOf(bus.AccountFull, readOnlyAccess, bus.AccountSubscribeOnly)
+	mode := enumOf(ownerAccess, bus.AccountFull, readOnlyAccess, bus.AccountSubscribeOnly)
 	count := anyOf(&jsonschema.Schema{Type: "integer"}, &jsonschema.Schema{Type: "string", Examples: []any{unlimited}})
 	g := schemaGenerator{t, map[reflect.Type]*jsonschema.Schema{
 		reflect.TypeFor[bus.Role]():        enumOf(bus.Member, bus.Auditor, bus.Admin),

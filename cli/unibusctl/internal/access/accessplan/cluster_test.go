@@ -123,6 +123,7 @@ func (c testCluster) userRecords() (records []record.User) {
 		u := record.User{
 			V: record.UserVersion, Key: info.SignPub, Handle: info.Handle, Role: ownRole(info), Status: info.Status, ExpiresAt: info.ExpiresAt,
 			Budget: info.Budget, Machine: info.Machine, KeyDisabled: info.KeyDisabled, Account: info.Account, DefaultAccount: info.DefaultAccount,
+			Home: info.Home,
 		}
 		if info.Account != nil { // tests omit what a valid identity needs, but a plan doesn't
 			identity := *info.Account
@@ -176,6 +177,7 @@ func (c testCluster) withLogins(u record.User, infos []bus.GrantInfo) record.Use
 func (c testCluster) grantRecord(g bus.GrantInfo) record.AccountGrant {
 	record := record.AccountGrant{
 		AccountAccess: g.AccountAccess, ExpiresAt: g.ExpiresAt, GrantedBy: "direct", MaxConnections: g.MaxConnections, LimitsGroup: g.Limited,
+		Delegated: g.Delegated,
 	}
 	if g.Ended {
 		record.EndedAt = new(c.Now.Add(-time.Hour))

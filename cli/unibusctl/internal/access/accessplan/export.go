@@ -31,11 +31,11 @@ func exportUserGrant(g bus.GrantInfo) accessfile.Grant {
 	return entry
 }
 
-// exportAccounts adds to f the account grants of the users in f, and those of all single sign-on groups. If there are
-// no grants, f keeps its version.
+// exportAccounts adds to f the account grants of the users in f, and those of all single sign-on groups. It omits
+// delegated grants. If there are no grants, f keeps its version.
 func exportAccounts(f *accessfile.File, s State) {
 	for _, g := range s.Grants {
-		if _, isInFile := f.Users[g.Handle]; isInFile {
+		if _, isInFile := f.Users[g.Handle]; isInFile && !g.Delegated {
 			f.EnsureAccount(g.Account).Users[g.Handle] = exportUserGrant(g)
 		}
 	}
@@ -101,6 +101,10 @@ func exportMembership(m bus.MemberInfo) string {
 
 // Export returns the access file that describes a state. Applying it to the same state changes nothing.
 func Export(s State) accessfile.File {
+	if s.Account != "" {
+		return exportAccountFile(s)
+	}
+
 	f := accessfile.File{Version: accessfile.Version2, SSO: exportSSO(s), Users: map[bus.Handle]accessfile.User{}, Rooms: map[bus.RoomID]accessfile.Room{}}
 	f.Invites = s.exportInvites()
 	exportUsers(&f, s)
@@ -108,22 +112,22 @@ func Export(s State) accessfile.File {
 	exportHooks(&f, s)
 	exportInvitedUsers(&f, s)
 	exportAccounts(&f, s)
-	exportWorkloads(&f, s)
+	exportIssuers(&f, s)
+	exportWorkloadLogins(&f, s)
 
-	// Version 2 is the default. Some features need version 3; exportAccounts and exportWorkloads have raised it for
-	// theirs.
-	if f.MentionsQueuesOrInvites() || f.MentionsAuditors() {
+	// Version 2 is the default. Some features need version 3; exportAccounts has raised it for accounts.
+	if f.MentionsQueuesOrInvites() || f.MentionsWorkloads() || f.MentionsAuditors() {
 		f.Version = accessfile.Version3
 	}
 	return f
 }
 
 // exportUsers adds the users to f. It leaves out revoked users, and those that something other than the file manages:
-// services, single sign-on users, and hosts that have only what their invite gave them.
+// services, single sign-on users, home users, and hosts that have only what their invite gave them.
 func exportUsers(f *accessfile.File, s State) {
 	omittedHosts := s.hostsToOmit()
 	for _, u := range s.Users {
-		if u.Status == bus.Revoked || isReservedForService(u.Handle) || u.Kind().UsesSSO() || omittedHosts[u.SignPub] {
+		if u.Status == bus.Revoked || isReservedForService(u.Handle) || u.Kind().UsesSSO() || u.Kind().HasHome() || omittedHosts[u.SignPub] {
 			continue
 		}
 
@@ -194,8 +198,7 @@ func exportHooks(f *accessfile.File, s State) {
 func exportInvitedUsers(f *accessfile.File, s State) {
 	for _, invite := range s.Invites {
 		_, isInFile := f.Users[invite.Handle]
-		isOpen := invite.Status == bus.InviteOpen && invite.ExpiresAt.After(s.Now)
-		if invite.Handle == "" || isInFile || !isOpen || invite.Dead != "" {
+		if invite.Handle == "" || invite.Home != "" || isInFile || !s.isUsable(invite) {
 			continue
 		}
 
@@ -218,13 +221,15 @@ func exportInvitedUsers(f *accessfile.File, s State) {
 	}
 }
 
-// exportWorkloads adds the issuers to f, and the active workload logins of the users in f.
-func exportWorkloads(f *accessfile.File, s State) {
+func exportIssuers(f *accessfile.File, s State) {
 	for _, i := range s.Issuers {
 		settings := i.Settings()
 		f.Issuers = accessfile.Union(f.Issuers, map[bus.IssuerName]accessfile.Issuer{i.Name: {URL: settings.URL, CA: accessfile.Text(settings.CA), Keys: accessfile.Text(settings.Keys)}})
 	}
+}
 
+// exportWorkloadLogins adds the active workload logins of the users in f.
+func exportWorkloadLogins(f *accessfile.File, s State) {
 	for _, w := range s.Workloads {
 		u, isInFile := f.Users[w.Handle]
 		if !isInFile || w.Ended != "" {
@@ -240,9 +245,5 @@ func exportWorkloads(f *accessfile.File, s State) {
 		}
 		u.WorkloadLogins = accessfile.Union(u.WorkloadLogins, map[string]accessfile.WorkloadLogin{w.Name: entry})
 		f.Users[w.Handle] = u
-	}
-
-	if f.MentionsWorkloads() {
-		f.Version = accessfile.Version3
 	}
 }

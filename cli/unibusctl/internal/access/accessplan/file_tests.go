@@ -16,6 +16,7 @@ func (p *planner) runFileTests() {
 	for _, t := range p.file.Tests {
 		if t.Account != "" {
 			p.runAccountTest(t)
+			p.noteUntestedAccounts(t)
 		} else {
 			p.runRoomTest(t)
 		}

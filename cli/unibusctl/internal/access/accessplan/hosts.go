@@ -63,7 +63,7 @@ func (s State) hostsToOmit() map[bus.UserKey]bool {
 		byNKey[u.SignPub.NKey()] = u
 	}
 	for _, g := range s.Grants {
-		if u, isHost := byNKey[g.NKey]; isHost && !s.inviteGives(u, g) {
+		if u, isHost := byNKey[g.NKey]; isHost && !g.Delegated && !s.inviteGives(u, g) {
 			delete(omit, u.SignPub)
 		}
 	}

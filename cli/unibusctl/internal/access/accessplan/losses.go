@@ -51,11 +51,21 @@ func (p *planner) checkLossOfAccess() {
 		return isDrastic && len(usernames) > p.opts.MaxLosingAccess
 	}
 
+	// An account file knows only about its own account.
+	mildLoss := "any room or account"
+	seriousLoss := "all their access"
+	pruneEffects := "suspends users and removes members and hooks"
+	if p.Account != "" {
+		mildLoss = "account " + string(p.Account)
+		seriousLoss = mildLoss
+		pruneEffects = "revokes the grants, invites and workload logins"
+	}
+
 	// Warn if the milder cases and the locked-out users together exceed the limit. The warning names only the milder
 	// cases, since the plan reports the others separately.
 	if len(p.leftWithLoginOnly) > 0 && exceedsLimit(slices.Concat(p.lockedOut, p.leftWithLoginOnly)) {
-		p.warnings = append(p.warnings, fmt.Sprintf("%d of %d people would be left without any room or account: %s",
-			len(p.leftWithLoginOnly), userCount, FormatNameList(p.leftWithLoginOnly)))
+		p.warnings = append(p.warnings, fmt.Sprintf("%d of %d people would be left without %s: %s",
+			len(p.leftWithLoginOnly), userCount, mildLoss, FormatNameList(p.leftWithLoginOnly)))
 	}
 
 	if !exceedsLimit(p.lockedOut) {
@@ -66,8 +76,8 @@ func (p *planner) checkLossOfAccess() {
 	// The message recommends --prune=N, so mention what else that flag does, unless it is already set.
 	pruneCaveat := ""
 	if !p.opts.Prune {
-		pruneCaveat = ", and also suspends users and removes members and hooks that the file does not name"
+		pruneCaveat = ", and also " + pruneEffects + " that the file does not name"
 	}
-	p.addProblem("%d of %d people would lose all their access, now or within a day (%s): --prune=%d allows it%s",
-		lossCount, userCount, strings.Join(p.lockedOut[:min(lossCount, maxListed)], ", "), lossCount, pruneCaveat)
+	p.addProblem("%d of %d people would lose %s, now or within a day (%s): --prune=%d allows it%s",
+		lossCount, userCount, seriousLoss, strings.Join(p.lockedOut[:min(lossCount, maxListed)], ", "), lossCount, pruneCaveat)
 }

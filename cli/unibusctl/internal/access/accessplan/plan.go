@@ -50,6 +50,10 @@ type Options struct {
 	Workloads   Workloads
 	Preview     Previewer    // says what the steps would do
 	ReadStreams StreamReader // for the tests of the file; may be nil
+
+	// These are only for an account file, which doesn't use Preview.
+	Services   Services
+	CheckGrant GrantChecker
 }
 
 // InviteRenewer gives a reusable invite a new token.
@@ -164,9 +168,10 @@ type planner struct {
 	keyCreatedAt       map[bus.UserKey]time.Time
 	getsDefaultAccount map[bus.Handle]bool // users whom the plan gives a default account
 
-	changedSSO    *bus.SSOSettings              // the file's settings, or nil if it doesn't change them
-	plannedSSO    bus.SSOSettings               // as they are after the plan
-	currentGrants map[grantKey]bus.GrantInfo    // as they are before the plan
+	changedSSO    *bus.SSOSettings           // the file's settings, or nil if it doesn't change them
+	plannedSSO    bus.SSOSettings            // as they are after the plan
+	currentGrants map[grantKey]bus.GrantInfo // as they are before the plan
+	endedGrants   map[grantKey]bus.GrantInfo
 	currentLogins map[bus.Handle]bus.UserAccess // each user's grants, tokens and workload logins before the plan
 	hasGrant      map[grantKey]bool             // as the users' own steps leave them
 
@@ -188,6 +193,7 @@ type phasedStep struct {
 	change  *bus.PlannedChange
 	preview bus.ChangePreview // what the cluster says that change would do
 
+	wantedGrant         *bus.GrantInfo    // the grant that the step sets, if any
 	delegation          *rules.Delegation // what a step without a change grants
 	replacesWorkload    workloadKey       // the workload login that the step sets or revokes, if any
 	isForbidden         bool
@@ -271,6 +277,9 @@ func MakePlan(f accessfile.File, s State, o Options) (Plan, error) {
 	for _, step := range p.steps {
 		step.Stage = int(step.phase)
 		step.Concurrency = step.concurrency()
+		if s.Account != "" {
+			step.Concurrency = maxConcurrentOwnerSteps
+		}
 		plan.ResignsCaller = plan.ResignsCaller || step.phase == phaseResign // the caller gives up being an admin
 		plan.Steps = append(plan.Steps, step.Step)
 	}
@@ -293,6 +302,7 @@ func newPlanner(f accessfile.File, s State, o Options) *planner {
 		outcomes:                map[bus.Handle]bus.UserOutcome{},
 		changedGrants:           map[grantKey]*bus.GrantInfo{},
 		currentGrants:           map[grantKey]bus.GrantInfo{},
+		endedGrants:             map[grantKey]bus.GrantInfo{},
 		currentLogins:           map[bus.Handle]bus.UserAccess{},
 		hasGrant:                map[grantKey]bool{},
 		invitedRooms:            s.hostInvites(),
@@ -355,6 +365,9 @@ func (p *planner) indexLogins() {
 		logins.Grants = append(logins.Grants, g)
 		p.currentLogins[g.Handle] = logins
 	}
+	for _, g := range p.EndedGrants {
+		p.endedGrants[grantKey{g.Account, g.Handle}] = g
+	}
 	for _, t := range p.Tokens {
 		logins := p.currentLogins[t.Handle]
 		logins.Tokens = append(logins.Tokens, t)
@@ -390,15 +403,31 @@ func draftPlan(f accessfile.File, s State, o Options) *planner {
 		}
 	}
 
-	// Plan each section of the file. Later sections depend on the users, rooms and grants of earlier ones.
+	if s.Account != "" {
+		p.planAccountFile()
+	} else {
+		p.planClusterFile()
+	}
+
+	p.setErrorLocation() // later problems don't belong to any one entry
+	p.orderGroupChange()
+	p.orderSteps()
+	return p
+}
+
+// planClusterFile plans each section of a file for the whole cluster. Later sections depend on the users, rooms and
+// grants of earlier ones.
+func (p *planner) planClusterFile() {
+	f := p.file
 	p.adminsBefore = p.countAdmins()
 	p.planInstallations() // the plain NATS installations that accounts were migrated from
 	for _, username := range slices.Sorted(maps.Keys(f.Users)) {
 		p.setErrorLocation("users", username)
 		p.planUser(username, f.Users[username])
 	}
-	if o.Prune {
+	if p.opts.Prune {
 		p.pruneUsers()
+		p.noteSparedForOwners()
 	}
 
 	for _, id := range slices.Sorted(maps.Keys(f.Rooms)) {
@@ -416,11 +445,6 @@ func draftPlan(f accessfile.File, s State, o Options) *planner {
 	}
 	p.planReusableInvites()
 	p.planWorkloads()
-
-	p.setErrorLocation() // later problems don't belong to any one entry
-	p.orderGroupChange()
-	p.orderSteps()
-	return p
 }
 
 // checkSteps has the cluster preview the steps, and checks the plan as a whole. It records what it finds as problems,
@@ -447,8 +471,12 @@ func (p *planner) checkSteps() error {
 	p.runFileTests()
 	p.warnOfRiskyPermissions()
 	p.checkLossOfAccess()
-	p.findForbiddenSteps()
-	p.checkForbiddenSteps()
+	if p.Account != "" {
+		p.checkAccountSteps()
+	} else {
+		p.findForbiddenSteps()
+		p.checkForbiddenSteps()
+	}
 
 	if p.firstDateOnlyExpiry != "" {
 		p.addNote("a date ends access as that day begins, in UTC: for access through %s, write the next day", p.firstDateOnlyExpiry)

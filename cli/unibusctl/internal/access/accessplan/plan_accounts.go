@@ -129,6 +129,7 @@ func (p *planner) planRevokeGrant(key grantKey) {
 			return p.opts.Grants.RevokeAccount(ctx, key.account, userKey.NKey())
 		})
 	p.recordChange("account "+string(key.account), bus.PlannedChange{Action: bus.PlanRevokeAccount, User: userKey, Account: key.account})
+	p.describeTakeBack(key)
 }
 
 // pruneGrants plans to revoke the grants that exist for the file's accounts, but that neither the file, a group nor an
@@ -142,6 +143,7 @@ func (p *planner) pruneGrants() {
 		case !isInFile || isListed: // the file doesn't manage this account, or it lists the grant
 		case p.isPrunable(g):
 			p.planRevokeGrant(grantKey{g.Account, g.Handle})
+		case g.Delegated, p.Account != "": // the other side controls it: the owners, or for an account file the admins
 		case p.users[g.Handle].Kind().UsesSSO() && g.GrantedBy != bus.SSOActor:
 			spared = append(spared, fmt.Sprintf("%s (%s)", g.Handle, g.Account))
 		}
@@ -155,10 +157,15 @@ func (p *planner) pruneGrants() {
 }
 
 // isPrunable reports whether Options.Prune may revoke g. It spares all grants of a user of single sign-on: no export lists
-// them, and a revoke would also overrule the user's groups.
+// them, and a revoke would also overrule the user's groups. Only an account file prunes delegated grants, and it
+// prunes no others.
 func (p *planner) isPrunable(g bus.GrantInfo) bool {
+	if p.Account != "" {
+		return isManagedByOwners(g)
+	}
+
 	u := p.users[g.Handle]
-	isManagedElsewhere := u.Kind().UsesSSO() || p.inviteGives(u, g) || isReservedForService(g.Handle)
+	isManagedElsewhere := g.Delegated || u.Kind().UsesSSO() || p.inviteGives(u, g) || isReservedForService(g.Handle)
 	return g.GrantedBy != bus.SSOActor && !isManagedElsewhere
 }
 
@@ -180,6 +187,7 @@ func (p *planner) planDefaultAccount(username bus.Handle, want bus.AppAccount) {
 
 	_, fileGrantsAccount := p.file.Accounts[want].Users[username]
 	switch {
+	case want == "" && u.Home != "": // a home user's default account is always their home
 	case want == "" && u.DefaultAccount != "": // remove the default account
 		description := fmt.Sprintf("remove the default account %s of %s", u.DefaultAccount, username)
 		p.addPatchStep(phaseUsers, u, description, "" /* confirmCommand */, bus.UserPatch{NoDefaultAccount: true})

@@ -271,6 +271,7 @@ func (p *planner) addGrantStep(stepPhase phase, key grantKey, current, want bus.
 	request.Expires = !want.Limited
 	request.ExpiresAt = want.ExpiresAt
 	request.Default = becomesDefault
+	request.Delegate = p.keepsDelegated(key)
 
 	// Send the connection limit even if it is 0 (none), or the limit of an ended grant would apply again.
 	request.MaxConnections = &want.MaxConnections
@@ -285,6 +286,7 @@ func (p *planner) addGrantStep(stepPhase phase, key grantKey, current, want bus.
 		request.Temporary = true
 		first := record.GrantExactly(successor.AccountRights)
 		first.Expires = true
+		first.Delegate = request.Delegate
 		first.ExpiresAt = successor.ExpiresAt
 		first.MaxConnections = &successor.MaxConnections
 		requests = []bus.GrantChange{first, request}
@@ -305,6 +307,10 @@ func (p *planner) addGrantStep(stepPhase phase, key grantKey, current, want bus.
 			return done, nil
 		})
 	p.recordChange("account "+string(key.account), bus.PlannedChange{Action: bus.PlanGrantAccount, User: userKey, Account: key.account, Grants: requests})
+	p.lastStep().wantedGrant = &want
+	if !request.Delegate {
+		p.describeTakeBack(key)
+	}
 
 	// This phase runs many steps at once, which suits memberships but is too many for grants. Steps with the same
 	// ConflictKey run one at a time, so spread the grants over a few keys.

@@ -11,11 +11,13 @@ import (
 // This file plans the accounts of users who haven't joined yet, and get their grants from a personal invite.
 
 // invitablePermissions returns the permissions in a user's entry for an account. ok is true only if a personal invite
-// can grant exactly what the entry says. An invite can't store a grant's expiry or connection limit.
+// can grant exactly what the entry says. An invite can't store a grant's connection limit, and only the invite of a
+// home user can store its expiry.
 func (p *planner) invitablePermissions(key grantKey) (_ bus.AccountRights, ok bool) {
 	entry, isListed := p.file.Accounts[key.account].Users[key.user]
 	permissions, err := entry.Permissions() // planGrant reports the error
-	hasOnlyPermissions := (entry.Expires == "" || entry.Expires == "never") && entry.Then == nil && entry.MaxConnections == nil
+	isExpiryInvitable := entry.Expires == "" || entry.Expires == "never" || p.Account != ""
+	hasOnlyPermissions := isExpiryInvitable && entry.Then == nil && entry.MaxConnections == nil
 	return permissions, isListed && err == nil && hasOnlyPermissions
 }
 

@@ -60,6 +60,10 @@ func inviteLabel(username bus.Handle) string { return "the invite of " + string(
 // something other than what the access file says. An invite that merely lacks a room or account from the file is kept,
 // because a later run adds that.
 func (p *planner) inviteContradictsFile(invite bus.InviteInfo) bool {
+	if p.Account != "" {
+		return p.homeInviteContradictsFile(invite)
+	}
+
 	// Check the invitee's entry in the file.
 	entry, isInFile := p.file.Users[invite.Handle]
 	switch {
@@ -67,8 +71,8 @@ func (p *planner) inviteContradictsFile(invite bus.InviteInfo) bool {
 		return true
 	case p.users[invite.Handle].Handle != "": // the username is already taken, so the invite can't be used and does no harm
 		return false
-	case !isInFile: // only --prune removes what the file doesn't name, and never a service's invite
-		return p.opts.Prune && !isReservedForService(invite.Handle)
+	case !isInFile: // only --prune removes what the file doesn't name, and never the invite of a service or a home user
+		return p.opts.Prune && invite.Home == "" && !isReservedForService(invite.Handle)
 	case entry.Key != "": // the file adds the user with a key, and the invite would block the username
 		return true
 	case entry.Status == bus.Suspended ||
@@ -122,6 +126,9 @@ func (p *planner) planInvite(username bus.Handle, want accessfile.User) {
 	if !p.needsInvite(username) || err != nil {
 		return // planUser reports the error
 	}
+	if _, hasGrant := p.invitablePermissions(grantKey{p.Account, username}); p.Account != "" && !hasGrant {
+		return // checkNewHomeUser or planGrant reports why
+	}
 	if expiry != nil {
 		p.noteIfExpiryLacksTime(want.Expires)
 	}
@@ -135,6 +142,9 @@ func (p *planner) planInvite(username bus.Handle, want accessfile.User) {
 		}
 	}
 	p.addInvitedAccounts(&invite)
+	if p.Account != "" {
+		p.confineInvite(&invite)
+	}
 
 	description := fmt.Sprintf("invite %s as %s", username, invite.Role)
 	if invite.Until != nil {

@@ -51,6 +51,8 @@ func (p *planner) planWorkloads() {
 
 	if p.opts.Prune {
 		p.pruneWorkloadLogins()
+	}
+	if p.opts.Prune && p.Account == "" {
 		p.pruneIssuers()
 	}
 }
@@ -212,9 +214,9 @@ func (p *planner) planWorkloadLogin(username bus.Handle, name string, entry acce
 	}
 
 	// This phase runs after the users and their grants are in place.
-	nkey := p.users[username].SignPub.NKey()
+	user := p.referTo(username)
 	p.addStep(phaseIntegrations, username, description, "" /* confirmCommand */, func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
-		return p.opts.Workloads.SetWorkloadLogin(ctx, nkey, name, want, isActive /* replace */)
+		return p.opts.Workloads.SetWorkloadLogin(ctx, user, name, want, isActive /* replace */)
 	})
 	p.lastStep().replacesWorkload = workloadKey{username, name}
 
@@ -297,15 +299,21 @@ func (p *planner) canHaveWorkloadLogin(username bus.Handle, label string, accoun
 	return false
 }
 
-// pruneWorkloadLogins plans to revoke the workload logins that are missing from their user's entry in the file. A user
-// that the file doesn't list keeps their logins, because that user is either suspended or managed elsewhere.
+// mayPruneLoginsOf reports whether pruning may revoke the workload logins that are missing from a user's entry. A user
+// that a cluster's file doesn't list keeps them, because that user is either suspended or managed elsewhere. It is false
+// if another step ends the logins anyway.
+func (p *planner) mayPruneLoginsOf(username bus.Handle) bool {
+	if p.Account != "" {
+		return p.users[username].Home == p.Account && p.hasGrant[grantKey{p.Account, username}]
+	}
+	entry, isInFile := p.file.Users[username]
+	return isInFile && entry.Status != bus.Revoked && p.users[username].Home == ""
+}
+
+// pruneWorkloadLogins plans to revoke the workload logins that the file doesn't list.
 func (p *planner) pruneWorkloadLogins() {
 	for _, login := range p.Workloads {
-		entry, isInFile := p.file.Users[login.Handle]
-
-		// Skip a login that has already ended, whose user isn't in the file, that the file lists, or whose user is
-		// being revoked entirely.
-		if _, isListed := entry.WorkloadLogins[login.Name]; login.Ended != "" || !isInFile || isListed || entry.Status == bus.Revoked {
+		if _, isListed := p.file.Users[login.Handle].WorkloadLogins[login.Name]; login.Ended != "" || isListed || !p.mayPruneLoginsOf(login.Handle) {
 			continue
 		}
 
@@ -355,10 +363,12 @@ func (p *planner) remainingUsersOfIssuer(issuer bus.IssuerName) (usernames []str
 	}
 
 	// Add the users with an active login that the plan won't have revoked by then: users that the file doesn't list,
-	// and the admin who applies the plan, whose own logins are revoked only at the end.
+	// home users, and the admin who applies the plan, whose own logins are revoked only at the end.
 	for _, w := range p.Workloads {
-		_, isInFile := p.file.Users[w.Handle]
-		if isHandledByFile := isInFile && w.Handle != p.Caller; w.Issuer == issuer && w.Ended == "" && !isHandledByFile {
+		entry, isInFile := p.file.Users[w.Handle]
+		_, isListed := entry.WorkloadLogins[w.Name]
+		isSpared := p.users[w.Handle].Home != "" && !isListed && entry.Status != bus.Revoked
+		if isHandledByFile := isInFile && !isSpared && w.Handle != p.Caller; w.Issuer == issuer && w.Ended == "" && !isHandledByFile {
 			usernames = append(usernames, string(w.Handle))
 		}
 	}

@@ -30,6 +30,10 @@ type Previewer func(bus.PlanRequest) (bus.PlanPreview, error)
 // previewSteps sets the preview of each step that has a change, and p.outcomes. The steps must be in their final order.
 // A plan without such steps needs no request.
 func (p *planner) previewSteps(preview Previewer) error {
+	if p.Account != "" {
+		return p.previewAccountSteps()
+	}
+
 	for _, batch := range p.splitIntoBatches() {
 		request := bus.PlanRequest{Users: batch.users}
 		stepIndexes := slices.Sorted(maps.Keys(batch.steps))

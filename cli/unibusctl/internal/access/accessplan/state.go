@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/access/accessfile"
 	"unibus.internal/cli/unibusctl/internal/access/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/selftest"
 )
@@ -20,11 +21,16 @@ type State struct {
 	FormerNames []bus.FormerName
 	SSO         bus.SSOSettings // the single sign-on settings; read only if the plan depends on them
 	Grants      []bus.GrantInfo
-	Tokens      []bus.LoginTokenInfo
+	Tokens      []bus.LoginTokenInfo // may be unread, unless NeedsTokens
 	Issuers     []bus.IssuerInfo
 	Workloads   []bus.WorkloadInfo
 
-	// Queues and UnreadQueues are read only if the file has Version3: see ReadQueues.
+	// Account is set if the state describes only this application account, for an account file. MayChangeAccount then
+	// says that the caller is one of its owners, or an admin.
+	Account          bus.AppAccount
+	MayChangeAccount bool
+
+	// Queues and UnreadQueues are read only if the file has Version3.
 	Queues       map[bus.RoomID][]bus.ConfiguredQueue
 	UnreadQueues map[bus.RoomID]error
 
@@ -39,7 +45,17 @@ type State struct {
 	MaxQueues     int                // of one room; 0: unknown
 	ConsumerUsage *bus.ConsumerUsage // nil: unknown, or the file has no new queue
 	OlderNodes    []string           // running nodes that may lack protocol.ReplaceMemberFeature
-	EndedGrants   []bus.GrantInfo    // see readEndedGrants
+	EndedGrants   []bus.GrantInfo    // expired or revoked; a new grant keeps some of their settings
+}
+
+// NeedsTokens reports whether the plan for f depends on s.Tokens, because f may turn a machine user into a person. The
+// tokens that other steps end come from the cluster's preview.
+func (s State) NeedsTokens(f accessfile.File) bool {
+	return slices.ContainsFunc(s.Users, func(u bus.UserInfo) bool {
+		entry, isInFile := f.Users[u.Handle]
+		isMachine, isStated := accessfile.SettingOrDefault(f, entry.Machine, false)
+		return u.Machine && u.Status != bus.Revoked && isInFile && isStated && !isMachine
+	})
 }
 
 // hasAccess reports whether a user has access now.

@@ -13,7 +13,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/access/accessapply"
-	"unibus.internal/cli/unibusctl/internal/access/accessfile"
 	"unibus.internal/cli/unibusctl/internal/access/accessplan"
 	"unibus.internal/cli/unibusctl/internal/access/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/clierr"
@@ -41,9 +40,16 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 			"creates one needs --secrets-out.\n\n" +
 			"If a user that the file revokes, or that --prune suspends, knows working secrets of applications, the command makes all its " +
 			"changes and then exits with code 4. Replace those secrets, or add --known-secrets end or --known-secrets keep.\n\n" +
+			"The owners of an application account can keep its users in a file of their own, and apply it with --account. Without that " +
+			"flag, --prune spares the users, invites and grants that owners control. With it, --prune removes only those.\n\n" +
 			"Changes that remove access are made first. If the command is interrupted, run it again to continue.\n\n" +
-			"   unibusctl apply access.yaml\n   unibusctl apply access.yaml --yes\n   unibusctl apply access/*.yaml --check --prune --strict",
+			"   unibusctl apply access.yaml\n   unibusctl apply access.yaml --yes\n   unibusctl apply access/*.yaml --check --prune --strict\n" +
+			"   unibusctl apply shop.yaml --account shop --prune --yes",
 		Flags: []cli.Flag{
+			&cli.StringFlag{
+				Name: "account", Usage: "apply a file that describes only the application account `ACCOUNT`, as its owners can",
+				Action: cmdutil.ParseInto(&o.Account, bus.ParseAppAccount),
+			},
 			&cli.BoolFlag{Name: "check", Usage: "only compare, and exit with code 1 if the cluster differs from the file", Destination: &o.Check},
 			&cli.BoolFlag{
 				Name: "skip-issuer-check", Usage: "don't contact a new identity provider to verify sso.issuer", Destination: &o.SkipIssuerCheck,
@@ -76,6 +82,9 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 			o.MaxLosingAccess = prune.maxUsers
 			o.Direct = a.Settings.Direct
 
+			if o.Account != "" && secretsDecision != "" {
+				return clierr.Usagef("--known-secrets can't be used with --account, which suspends and revokes no users")
+			}
 			if o.PruneQueues && !o.Prune {
 				return clierr.Usagef("--prune-queues needs --prune")
 			}
@@ -130,20 +139,20 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 			}
 
 			// Connect to the cluster, and give package accessapply the parts of the API that it needs.
-			b, err := openBatchingBackend(c.Context, a)
+			b, err := connectAccessFile(c.Context, a, &o)
 			if err != nil {
 				return err
 			}
 			defer b.Close()
-			o.Accounts = ssoAdminOf(b) // reads and changes the single sign-on settings
-			o.Grants = b
-			o.Workloads = b
-			o.Invites = b
-			o.Queues = queuesOf(b)
 			o.ReadStreams = func(ctx context.Context, account bus.AppAccountInfo, hasAllNodes bool, subjects ...string) grantcheck.Streams {
 				return readStreams(ctx, a, b, account, hasAllNodes, subjects...)
 			}
-			o.AfterWrite = func(ctx context.Context) string { return cmdutil.ReplicaStatusLine(ctx, b) }
+			o.AfterWrite = func(ctx context.Context) string {
+				if o.Account != "" { // an owner may not ask about the nodes
+					return ""
+				}
+				return cmdutil.ReplicaStatusLine(ctx, b)
+			}
 
 			a.PrintHeading()
 			err = accessapply.Apply(c.Context, &a.Console, b, accessFile, o)
@@ -217,103 +226,29 @@ func ssoAdminOf(b cmdutil.Backend) admin.Accounts {
 	return api
 }
 
-// openBatchingBackend opens the backend with request batching enabled, for commands that send many concurrent requests.
-func openBatchingBackend(ctx context.Context, a *cmdutil.App) (cmdutil.Backend, error) {
+// connectAccessFile opens the backend for applying or exporting an access file, and puts the parts of its API into o.
+func connectAccessFile(ctx context.Context, a *cmdutil.App, o *accessapply.ApplyOptions) (cmdutil.Backend, error) {
+	if o.Account != "" && a.Settings.Direct {
+		return nil, clierr.Usagef("--account can't be used with --direct")
+	}
 	b, err := a.OpenBackend(ctx)
-	if api, ok := b.(*client.Client); ok && err == nil {
+	if err != nil {
+		return nil, err
+	}
+
+	o.Accounts = ssoAdminOf(b) // reads and changes the single sign-on settings
+	o.Grants = b
+	o.Workloads = b
+	o.Invites = b
+	o.Queues = queuesOf(b)
+
+	switch api, isAPI := b.(*client.Client); {
+	case !isAPI:
+	case o.Account != "": // an owner may not send batches
+		o.AccountAPI = api
+		o.Services = api
+	default:
 		api.EnableBatching()
 	}
-	return b, err
-}
-
-// AccessCommand returns the "access" command.
-func AccessCommand(a *cmdutil.App) *cli.Command {
-	return &cli.Command{
-		Name: "access", Usage: "export users, rooms and permissions as a file",
-		Subcommands: []*cli.Command{{
-			Name: "export", Usage: "print the current users, rooms and permissions as YAML",
-			Description: "Prints an access file that you can keep in version control, edit, and pass to `unibusctl apply`.\n\n" +
-				"   unibusctl access export > access.yaml",
-			Action: func(c *cli.Context) error { return runAccessExport(c.Context, a) },
-		}, {
-			Name: "schema", Usage: "print the JSON Schema for access files",
-			Description: "The schema lets your editor validate and complete the access files that `unibusctl apply` reads. If your editor " +
-				"uses the YAML language server, save the schema and start your access file with this line:\n\n" +
-				"# yaml-language-server: $schema=access.schema.json\n\n" +
-				"   unibusctl access schema > access.schema.json",
-			Action: func(*cli.Context) error { return a.Out.WriteDocument(accessfile.Schema()) },
-		}},
-	}
-}
-
-// runAccessExport prints the cluster's users, rooms and permissions as an access file. If the cluster fails to report
-// some queues, it prints the file without them and then returns an error.
-func runAccessExport(ctx context.Context, a *cmdutil.App) error {
-	b, err := openBatchingBackend(ctx, a)
-	if err != nil {
-		return err
-	}
-	defer b.Close()
-
-	ctx, cancel := a.WithTimeout(ctx, accessapply.StateTimeout)
-	defer cancel()
-	state, err := accessapply.ReadState(ctx, b, a.Now(), a.Settings.Direct, nil /* all rooms */)
-	if err != nil {
-		return err
-	}
-	if err := accessapply.ReadSSO(ctx, &state, ssoAdminOf(b)); err != nil {
-		return err
-	}
-	if err := accessapply.ReadGrants(ctx, &state, b); err != nil {
-		return err
-	}
-	if err := accessapply.ReadWorkloads(ctx, &state, b); err != nil {
-		return err
-	}
-	if err := accessapply.ReadQueues(ctx, &state, queuesOf(b)); err != nil {
-		return err
-	}
-
-	warnOfOmittedQueues(a, state)
-	if err := printExport(a, state); err != nil {
-		return err
-	}
-	_, failure := state.DescribeUnreadQueues()
-	return failure
-}
-
-// warnOfOmittedQueues tells the user about the work queues that an export leaves out: those that couldn't be read, and
-// those with custom settings.
-func warnOfOmittedQueues(a *cmdutil.App, s accessplan.State) {
-	if note, failure := s.DescribeUnreadQueues(); note != "" && failure == nil { // a failure isn't printed here, because the caller returns it as its error
-		a.Infof("WARNING: the export is incomplete: the file lacks queues that may exist in the cluster, because %s", note)
-	}
-	for _, r := range s.Rooms {
-		for _, q := range s.Queues[r.Room] {
-			if q.Custom {
-				a.Infof("queue %s of room %s is not in the file, because another NATS client gave it settings that can't be exported, such "+
-					"as a backoff", q.Name, r.Room)
-			}
-		}
-	}
-}
-
-// printExport prints s as an access file, in YAML or JSON, after warning about what the file can't express.
-func printExport(a *cmdutil.App, s accessplan.State) error {
-	f := accessplan.Export(s)
-	for _, warning := range s.UnstatedGrants(f) {
-		a.WarnAlways("%s", warning)
-	}
-	if slices.ContainsFunc(s.Users, func(u bus.UserInfo) bool { return u.Kind().UsesSSO() && u.Status != bus.Revoked }) {
-		a.Infof("the export omits users who sign in by SSO, including any roles and grants given to them manually. Backups do include them")
-	}
-
-	if a.JSON {
-		return a.Print(f, nil)
-	}
-	text, err := f.Bytes()
-	if err != nil {
-		return err
-	}
-	return a.Out.WriteDocument(text)
+	return b, nil
 }

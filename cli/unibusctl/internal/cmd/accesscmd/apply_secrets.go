@@ -29,7 +29,7 @@ func (s *appliedSecrets) note(c bus.Change) {
 func (s *appliedSecrets) settle(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, f accessfile.File, o accessapply.ApplyOptions, applyErr error) error {
 	// While a node is down, the removals are in effect but not confirmed, and the secrets can be ended all the same.
 	isApplied := applyErr == nil || (clierr.ExitCode(applyErr) == clierr.ExitUnavailable && s.decision != "")
-	if !isApplied || !a.Yes || o.Check || ctx.Err() != nil || !mayRemoveUsers(f, o.Prune) {
+	if !isApplied || !a.Yes || o.Check || o.Account != "" || ctx.Err() != nil || !mayRemoveUsers(f, o.Prune) {
 		return applyErr
 	}
 
