@@ -20,6 +20,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/serverlog"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/selftest"
+	"unibus.internal/internal/natsd/logline"
 	"unibus.internal/internal/wording"
 )
 
@@ -80,7 +81,7 @@ func runClusterLogs(ctx context.Context, a *cmdutil.App, o clusterLogsOptions) e
 	if !localfile.Exists(o.Inventory) {
 		return &clierr.UsageError{
 			Problem: "cannot find the nodes to read their logs, because there is no inventory " + wording.Quote(o.Inventory) + ": set --inventory FILE",
-			Next:    "unibusctl conn problems, for refused logins and slow consumers; unibusctl history ROOM, for messages",
+			Next:    "unibusctl conn problems, for refused logins, permission violations and slow consumers; unibusctl history ROOM, for messages",
 		}
 	}
 
@@ -104,7 +105,7 @@ func runClusterLogs(ctx context.Context, a *cmdutil.App, o clusterLogsOptions) e
 	for i, e := range report.Entries {
 		report.Entries[i].Handle = usernames[e.NKey]
 	}
-	report.Entries = slices.DeleteFunc(report.Entries, func(e serverlog.Entry) bool {
+	report.Entries = slices.DeleteFunc(report.Entries, func(e logline.Entry) bool {
 		matchesUser := o.user == "" || o.user == e.NKey || o.user == string(e.Handle)
 		return !matchesUser || (o.account != "" && e.Account != o.account)
 	})
@@ -123,9 +124,9 @@ func runClusterLogs(ctx context.Context, a *cmdutil.App, o clusterLogsOptions) e
 
 // addMissingInboxPrefixes sets InboxPrefix in the entries about a client that was denied an inbox, if its user has a
 // private one. Logs are needed most when the cluster is down, so it ignores a failed lookup.
-func addMissingInboxPrefixes(ctx context.Context, a *cmdutil.App, entries []serverlog.Entry) {
-	isDeniedInbox := func(e serverlog.Entry) bool {
-		return e.Kind == serverlog.Subscribe && e.Handle != "" && e.Account != "" && strings.HasPrefix(e.Subject, "_INBOX.")
+func addMissingInboxPrefixes(ctx context.Context, a *cmdutil.App, entries []logline.Entry) {
+	isDeniedInbox := func(e logline.Entry) bool {
+		return e.Kind == logline.Subscribe && e.Handle != "" && e.Account != "" && strings.HasPrefix(e.Subject, "_INBOX.")
 	}
 	accounts := map[bus.AppAccount]bool{}
 	for _, e := range entries {
@@ -164,7 +165,7 @@ func addMissingInboxPrefixes(ctx context.Context, a *cmdutil.App, entries []serv
 //
 // Logs are needed most when the cluster is down, so a failed lookup is normally just a warning, and gives an empty map.
 // But filtering by username requires the lookup, and requires that the user exists.
-func fetchUsernames(ctx context.Context, a *cmdutil.App, entries []serverlog.Entry, userFilter string) (map[string]bus.Handle, error) {
+func fetchUsernames(ctx context.Context, a *cmdutil.App, entries []logline.Entry, userFilter string) (map[string]bus.Handle, error) {
 	var nkeys []string
 	for _, e := range entries {
 		nkeys = append(nkeys, e.NKey)
@@ -214,7 +215,7 @@ func printServerLogs(a *cmdutil.App, report serverlog.Report, usernames map[stri
 		shown, hiddenUsers = limitEntriesPerUser(report.Entries, nameOf)
 	}
 
-	err := cmdutil.ShowList(a, shown, table.Row{"last (utc)", "count", "user", "account", "what"}, func(e serverlog.Entry) table.Row {
+	err := cmdutil.ShowList(a, shown, table.Row{"last (utc)", "count", "user", "account", "what"}, func(e logline.Entry) table.Row {
 		// Subjects often contain users' keys, so show those as usernames too.
 		what := cmdutil.NKeyPattern.ReplaceAllStringFunc(describeLogEntry(e), func(nkey string) string { return "<" + nameOf(nkey) + ">" })
 		return table.Row{e.Last.Format("01-02 15:04:05"), e.Count, nameOf(e.NKey), describeLogAccount(e), what}
@@ -231,7 +232,7 @@ func printServerLogs(a *cmdutil.App, report serverlog.Report, usernames map[stri
 	}
 
 	// Suggest how to investigate the newest permission violation.
-	if i := slices.IndexFunc(shown, func(e serverlog.Entry) bool { return e.Subject != "" }); i >= 0 {
+	if i := slices.IndexFunc(shown, func(e logline.Entry) bool { return e.Subject != "" }); i >= 0 {
 		user := nameOf(shown[i].NKey)
 		a.Infof("Next: %s", bus.Command("unibusctl acl explain %s", user))
 		if check := checkViolationCommand(shown[i], user); check != "" {
@@ -242,8 +243,8 @@ func printServerLogs(a *cmdutil.App, report serverlog.Report, usernames map[stri
 }
 
 // checkViolationCommand returns the command that shows why user may not publish to e's subject in an account, or "" for other entries.
-func checkViolationCommand(e serverlog.Entry, user string) string {
-	if e.Account == "" || e.Kind != serverlog.Publish || strings.HasPrefix(e.Subject, "-") {
+func checkViolationCommand(e logline.Entry, user string) string {
+	if e.Account == "" || e.Kind != logline.Publish || strings.HasPrefix(e.Subject, "-") {
 		return ""
 	}
 	return wording.OneLine(bus.Command("unibusctl acl can-i %s publish %s --account %s", user, e.Subject, e.Account))
@@ -252,12 +253,12 @@ func checkViolationCommand(e serverlog.Entry, user string) string {
 // limitEntriesPerUser returns the log entries to show: the first (newest) maxLogRowsPerUser of each user, and none of
 // the test users that `unibusctl doctor` creates. hiddenUsers names every user with hidden entries. That includes the
 // test users, because someone could otherwise hide behind a username that looks like theirs.
-func limitEntriesPerUser(entries []serverlog.Entry, nameOf func(nkey string) string) (shown []serverlog.Entry, hiddenUsers []string) {
+func limitEntriesPerUser(entries []logline.Entry, nameOf func(nkey string) string) (shown []logline.Entry, hiddenUsers []string) {
 	rowsByUser := map[string]int{}
 	for _, e := range entries {
 		name := nameOf(e.NKey)
 		isDoctorUser := e.Account == "" && selftest.IsUser(name)
-		if e.Kind == serverlog.StreamOverload { // it has no user, so no --user could show it
+		if e.Kind == logline.StreamOverload { // it has no user, so no --user could show it
 			shown = append(shown, e)
 			continue
 		}
@@ -274,7 +275,7 @@ func limitEntriesPerUser(entries []serverlog.Entry, nameOf func(nkey string) str
 }
 
 // describeLogAccount returns the account column for a log entry. unibus's own NATS accounts are shown by their purpose.
-func describeLogAccount(e serverlog.Entry) string {
+func describeLogAccount(e logline.Entry) string {
 	switch e.NATSAccount {
 	case "BUS":
 		return "(rooms)"
@@ -285,19 +286,19 @@ func describeLogAccount(e serverlog.Entry) string {
 }
 
 // describeLogEntry describes the problem that a log entry reports. Text that a client chose is reduced to one line.
-func describeLogEntry(e serverlog.Entry) string {
+func describeLogEntry(e logline.Entry) string {
 	switch {
-	case e.Kind == serverlog.SlowConsumer:
+	case e.Kind == logline.SlowConsumer:
 		return "dropped as a slow consumer, on " + e.Node
-	case e.Kind == serverlog.SubscriptionLimit:
+	case e.Kind == logline.SubscriptionLimit:
 		return "has reached the limit of subscriptions of a connection"
-	case e.Kind == serverlog.StreamOverload:
+	case e.Kind == logline.StreamOverload:
 		return wording.OneLine("stream " + e.Stream + " has dropped messages, on " + e.Node)
-	case e.Kind == serverlog.TLSFailure:
+	case e.Kind == logline.TLSFailure:
 		return wording.OneLine("TLS failed from " + e.Address + ": does the client have the right CA?")
-	case e.Kind == serverlog.Publish:
+	case e.Kind == logline.Publish:
 		return wording.OneLine("may not publish to " + e.Subject)
-	case e.Kind == serverlog.Reply:
+	case e.Kind == logline.Reply:
 		return wording.OneLine("may not ask for replies on " + e.Subject)
 	case e.InboxPrefix != "":
 		return wording.OneLine(fmt.Sprintf("must set the inbox prefix %s: may not subscribe to %s", e.InboxPrefix, e.Subject))

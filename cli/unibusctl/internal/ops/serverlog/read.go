@@ -1,3 +1,4 @@
+// Package serverlog searches the nodes' nats-server logs for client problems, and for why a server has failed.
 package serverlog
 
 import (
@@ -16,6 +17,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/internal/natsd/logline"
 )
 
 const (
@@ -27,9 +29,9 @@ const (
 
 // Report summarizes the client problems in the nodes' logs.
 type Report struct {
-	Entries []Entry  `json:"entries" doc:"The errors, newest first. Repeats of the same error are combined."`
-	Missing []string `json:"missing" doc:"Nodes whose log is unreadable or is written somewhere else. If there are any, the exit code is 3."`
-	Cut     []string `json:"cut" doc:"Nodes whose log was so long that only the latest 8 MiB were read."`
+	Entries []logline.Entry `json:"entries" doc:"The errors, newest first. Repeats of the same error are combined."`
+	Missing []string        `json:"missing" doc:"Nodes whose log is unreadable or is written somewhere else. If there are any, the exit code is 3."`
+	Cut     []string        `json:"cut" doc:"Nodes whose log was so long that only the latest 8 MiB were read."`
 }
 
 // Read searches the server logs of all hosts concurrently for client problems since the given time. If a log can't be
@@ -55,7 +57,7 @@ func Read(ctx context.Context, hosts []*remote.Host, since time.Time) (Report, e
 	readers.Wait()
 
 	// Merge the nodes' entries.
-	report := Report{Entries: []Entry{}, Missing: []string{}, Cut: []string{}}
+	report := Report{Entries: []logline.Entry{}, Missing: []string{}, Cut: []string{}}
 	merged := tally{}
 	var firstErr error
 	for _, log := range logs {
@@ -74,21 +76,21 @@ func Read(ctx context.Context, hosts []*remote.Host, since time.Time) (Report, e
 	for _, e := range merged {
 		report.Entries = append(report.Entries, e)
 	}
-	slices.SortFunc(report.Entries, func(a, b Entry) int { return cmp.Or(b.Last.Compare(a.Last), cmp.Compare(a.Subject, b.Subject)) })
+	slices.SortFunc(report.Entries, func(a, b logline.Entry) int { return cmp.Or(b.Last.Compare(a.Last), cmp.Compare(a.Subject, b.Subject)) })
 	return report, firstErr
 }
 
 type tallyKey struct {
-	kind                                    Kind
+	kind                                    logline.Kind
 	client, account, subject, queue, stream string
 }
 
 // tally adds up the entries that have the same tallyKey.
-type tally map[tallyKey]Entry
+type tally map[tallyKey]logline.Entry
 
 // add merges e into the entry for the same problem of the same client, which is identified by its nkey, or else its
 // address. The counts are summed, and the details come from the later of the two.
-func (t tally) add(e Entry) {
+func (t tally) add(e logline.Entry) {
 	key := tallyKey{e.Kind, cmp.Or(e.NKey, e.Address), e.NATSAccount, e.Subject, e.Queue, e.Stream}
 	other, isKnown := t[key]
 	if !isKnown {
@@ -124,15 +126,15 @@ type connection struct{ address, cid string }
 // isRepeatedDrop reports whether e is about a slow consumer that has already been counted, and remembers the
 // connection. A server can log one drop twice: when too much is pending, and again when the write that was under way
 // times out.
-func (l *nodeLog) isRepeatedDrop(e Entry) bool {
-	if e.Kind != SlowConsumer || e.cid == "" {
+func (l *nodeLog) isRepeatedDrop(e logline.Entry) bool {
+	if e.Kind != logline.SlowConsumer || e.CID == "" {
 		return false
 	}
 	if l.dropped == nil {
 		l.dropped = map[connection]bool{}
 	}
 
-	c := connection{e.Address, e.cid}
+	c := connection{e.Address, e.CID}
 	isRepeated := l.dropped[c]
 	l.dropped[c] = true
 	return isRepeated
@@ -143,7 +145,7 @@ func (l *nodeLog) addLine(line string, at time.Time) {
 	if at.Before(l.since) {
 		return
 	}
-	if e, ok := parseLine(line); ok && !l.isRepeatedDrop(e) {
+	if e, ok := logline.Parse(line); ok && !l.isRepeatedDrop(e) {
 		e.Node = l.node
 		e.First = at.UTC().Truncate(time.Millisecond)
 		e.Last = e.First

@@ -1,6 +1,6 @@
-// Package serverlog searches nats-server logs for client problems, such as permission violations and slow consumers.
-// The server reports most of these only in its log.
-package serverlog
+// Package logline parses the lines in which nats-server reports client problems, such as permission violations and slow
+// consumers. The server reports most of these only in its log.
+package logline
 
 import (
 	"regexp"
@@ -50,7 +50,7 @@ type Entry struct {
 	Address string `json:"address"`
 	Client  string `json:"client,omitempty"`
 
-	cid string // the server's ID for the connection
+	CID string `json:"-"` // the server's ID for the connection
 }
 
 var (
@@ -61,20 +61,21 @@ var (
 		`(Publish Violation - |Subscription Violation - |Slow Consumer Detected: |maximum subscriptions exceeded)(.*)$`)
 	// tlsPattern allows no quote before its words, because a client that has logged in could have them in its name. It skips
 	// connections that merely end, as those of health checks do.
-	tlsPattern     = regexp.MustCompile(`^[^"]*\[ERR\] (\S+):\d+ - cid:\d+ - TLS handshake error: (?:remote|local) error: `)
-	clientPattern  = regexp.MustCompile(`\[[A-Z]{3}\] (\S+) - cid:(\d+)(?: - (.*))?$`)
+	tlsPattern = regexp.MustCompile(`^[^"]*\[ERR\] (\S+):\d+ - cid:\d+ - TLS handshake error: (?:remote|local) error: `)
+	// clientPattern starts at the first log level, because later ones can be a client's text.
+	clientPattern  = regexp.MustCompile(`^(?:[^\[]|\[\d+\])*\[[A-Z]{3}\] (\S+) - cid:(\d+)(?: - (.*))?$`)
 	subjectPattern = regexp.MustCompile(`^(Subject|Reply) (\S+?)(?:, Queue: (\S+?))?(?:, SID \S*)?(?:%!\(EXTRA.*)?$`)
-	// overloadPattern allows no quote before its words either.
+	// overloadPattern allows no quote before its words, like tlsPattern.
 	overloadPattern = regexp.MustCompile(`^[^"]*\[WRN\] Dropping messages due to excessive stream ingest rate on '([\w$-]+)' > '([^ ]+)': `)
 )
 
-// lineMarkers has a substring for each kind of line that parseLine recognizes. The function violations in node.sh
+// lineMarkers has a substring for each kind of line that Parse recognizes. The function violations in node.sh
 // selects lines by the same substrings.
 var lineMarkers = []string{" Violation - ", "Slow Consumer Detected", "maximum subscriptions exceeded", "TLS handshake error", "stream ingest rate"}
 
-// parseLine parses one line of nats-server's log. It returns false if the line isn't about a client problem. The
+// Parse parses one line of nats-server's log. It returns false if the line isn't about a client problem. The
 // entry's node and times are left unset. Three forms of line are recognized, as shown below.
-func parseLine(line string) (Entry, bool) {
+func Parse(line string) (Entry, bool) {
 	hasMarker := func(marker string) bool { return strings.Contains(line, marker) }
 	if !slices.ContainsFunc(lineMarkers, hasMarker) { // skip most lines without running a regexp
 		return Entry{}, false
@@ -107,7 +108,7 @@ func parseLine(line string) (Entry, bool) {
 	// The client is described as: [ERR] <1: address> - cid:<2: connection ID> - <3: quoted name>
 	if client := clientPattern.FindStringSubmatch(match[1]); client != nil {
 		e.Address = client[1]
-		e.cid = client[2]
+		e.CID = client[2]
 		e.Client = bus.RedactSecrets(unquote(client[3]))
 	}
 
@@ -142,23 +143,4 @@ func unquote(s string) string {
 		return text
 	}
 	return s
-}
-
-var fileTimePattern = regexp.MustCompile(`^(?:\[\d+\] )?(\d{4}/\d\d/\d\d \d\d:\d\d:\d\d\.\d{6}) `)
-
-// fileTime parses the timestamp at the start of a line in a server's log file. zone is the server's time zone.
-func fileTime(line string, zone *time.Location) (time.Time, bool) {
-	match := fileTimePattern.FindStringSubmatch(line)
-	if match == nil {
-		return time.Time{}, false
-	}
-	at, err := time.ParseInLocation("2006/01/02 15:04:05.000000", match[1], zone)
-	return at, err == nil
-}
-
-// journalTime parses the timestamp at the start of a line from `journalctl -o short-unix`.
-func journalTime(line string) (time.Time, bool) {
-	word, _, _ := strings.Cut(line, " ")
-	micros, err := strconv.ParseInt(strings.Replace(word, ".", "", 1), 10, 64)
-	return time.UnixMicro(micros), err == nil && strings.Contains(word, ".")
 }
