@@ -33,6 +33,8 @@ want='/usr/bin/unibusctl 755
 /usr/lib/systemd/system/unibus-halt.path 644
 /usr/lib/systemd/system/unibus-pace.service 644
 /usr/lib/systemd/system/unibus-pace.path 644
+/usr/lib/systemd/system/unibus-log.socket 644
+/usr/lib/systemd/system/unibus-log@.service 644
 /usr/lib/systemd/system/unibus-backup.service 644
 /usr/lib/systemd/system/unibus-forward@.service 644
 /usr/lib/systemd/system/unibus-call@.service 644

@@ -39,6 +39,7 @@ contents:
   - {src: deploy/systemd/unibus-backup@.service.d/zzzz-keys.conf, dst: /usr/lib/systemd/system/unibus-backup@.service.d/zzzz-keys.conf, file_info: {mode: 0644}}
   - {src: "deploy/systemd/unibus-*.timer", dst: /usr/lib/systemd/system/, file_info: {mode: 0644}}
   - {src: "deploy/systemd/unibus-*.path", dst: /usr/lib/systemd/system/, file_info: {mode: 0644}}
+  - {src: "deploy/systemd/unibus-*.socket", dst: /usr/lib/systemd/system/, file_info: {mode: 0644}}
   - {src: deploy/systemd/unibus.target, dst: /usr/lib/systemd/system/unibus.target, file_info: {mode: 0644}}
   - {src: deploy/systemd/sysusers.d/unibus.conf, dst: /usr/lib/sysusers.d/unibus.conf, file_info: {mode: 0644}}
   - {src: deploy/systemd/tmpfiles.d/unibus.conf, dst: /usr/lib/tmpfiles.d/unibus.conf, file_info: {mode: 0644}}

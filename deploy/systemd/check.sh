@@ -19,14 +19,14 @@ root=$(mktemp -d)
 trap 'rm -rf "$root"' EXIT
 units=$root/usr/lib/systemd/system
 mkdir -p "$units" "$root"/{bin,etc/unibus,usr/bin,usr/sbin,usr/lib/unibus,usr/lib/sysusers.d,usr/lib/tmpfiles.d}
-cp -r ./*.service ./*.service.d ./*.target ./*.timer ./*.path "$units"
+cp -r ./*.service ./*.service.d ./*.target ./*.timer ./*.path ./*.socket "$units"
 cp sysusers.d/*.conf "$root/usr/lib/sysusers.d"
 cp tmpfiles.d/*.conf "$root/usr/lib/tmpfiles.d"
 for d in /usr/lib/systemd/system /lib/systemd/system; do
 	cp -n "$d"/*.{target,slice} "$d"/systemd-journald* "$units" 2>/dev/null || true
 done
 touch "$root"/etc/unibus/{authcallout,membership,node,backup-state}.env
-for program in bin/sh usr/bin/unibusctl usr/sbin/unibus-authcallout usr/sbin/unibus-membership usr/lib/unibus/nats-server usr/lib/systemd/systemd-journald; do
+for program in bin/sh usr/bin/journalctl usr/bin/unibusctl usr/sbin/unibus-authcallout usr/sbin/unibus-membership usr/lib/unibus/nats-server usr/lib/systemd/systemd-journald; do
 	mkdir -p "$(dirname "$root/$program")"
 	printf '#!/bin/sh\n' >"$root/$program"
 	chmod 755 "$root/$program"
@@ -42,7 +42,7 @@ verify() {
 		bad=1
 	fi
 }
-verify "$units"/unibus*.{service,target,timer,path}
+verify "$units"/unibus*.{service,target,timer,path,socket}
 if grep -HE '^[[:space:]]*MemoryDenyWriteExecute' "$units"/unibus-{forward,call}@*.service; then
 	echo "these units run commands in any language, and node and java die with it" >&2
 	bad=1

@@ -5,5 +5,5 @@ import "embed"
 
 // Units has the units with their drop-ins, users and directories.
 //
-//go:embed *.service *.path *.target *.timer */*.conf
+//go:embed *.service *.path *.socket *.target *.timer */*.conf
 var Units embed.FS

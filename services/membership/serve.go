@@ -29,6 +29,7 @@ import (
 	"unibus.internal/services/membership/internal/accounts/issuerkeys"
 	"unibus.internal/services/membership/internal/accounts/leafguard"
 	"unibus.internal/services/membership/internal/accounts/streamaudit"
+	"unibus.internal/services/membership/internal/accounts/violations"
 	"unibus.internal/services/membership/internal/api"
 	"unibus.internal/services/membership/internal/api/apicert"
 	"unibus.internal/services/membership/internal/node"
@@ -67,6 +68,7 @@ type components struct {
 	presence      *presence.Tracker
 	issuerKeys    *issuerkeys.Fetcher
 	connEvents    *connevents.Tracker
+	violations    *violations.Watcher
 	backups       *backupwatch.Monitor
 	stateKeeper   *statekeeper.Keeper
 	streamAudit   *streamaudit.Recorder
@@ -169,6 +171,8 @@ func startTasks(ctx context.Context, background *sync.WaitGroup, cfg config, log
 	background.Go(func() { svc.presence.Run(ctx) })
 	background.Go(func() { svc.issuerKeys.Run(ctx) })
 	background.Go(func() { svc.connEvents.Run(ctx) })
+	background.Go(func() { svc.connEvents.ForgetRemovedAccounts(ctx) })
+	background.Go(func() { svc.violations.Run(ctx) })
 	background.Go(func() { svc.streamAudit.Run(ctx) })
 	background.Go(func() { svc.recorder.Run(ctx) })
 	background.Go(func() { svc.gateway.Run(ctx) })

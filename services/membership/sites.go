@@ -19,7 +19,7 @@ func listSites(state access.State, tracker *presence.Tracker, events *connevents
 		return nil
 	}
 
-	troubles := events.Troubles(state)
+	troubles := events.Troubles(state, connevents.Scope{IsAll: true})
 	for _, site := range all {
 		status := appwatch.KnownSite{Site: site}
 

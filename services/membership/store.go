@@ -217,6 +217,18 @@ func configDirOf(reportPath string) string {
 	return filepath.Join(filepath.Dir(reportPath), "etc") // a node of a local cluster
 }
 
+// serverLogOf returns where the service can read the log of nats-server, on the node whose store report is at reportPath.
+// It returns "" if there is no report, which means that neither systemd nor a local cluster runs the node.
+func serverLogOf(reportPath string) string {
+	switch reportPath {
+	case "":
+		return ""
+	case storecheck.DefaultReportPath:
+		return "/run/unibus-log.sock" // see unibus-log.socket
+	}
+	return filepath.Join(filepath.Dir(reportPath), "log", "nats.log") // a node of a local cluster
+}
+
 // checkNotRoot returns an error if this process runs as root and the JetStream store in dir belongs to another user.
 // The regular store check runs as that user, and could not use files created by root.
 func checkNotRoot(dir string) error {

@@ -81,7 +81,7 @@ func (a *apiWorld) testListAndKickConnections(t *testing.T) {
 	}
 	team.WantClosed(t, cs...)
 	a.AdminClient.Want(t, 404, "DELETE", "/v1/users/nobody/connections", nil)
-	for _, path := range []string{"/v1/connections", "/v1/users/connected/connections"} {
+	for _, path := range []string{"/v1/connections?app_account=shop", "/v1/connections?room=connected", "/v1/users/connected/connections"} {
 		a.As(p).Want(t, 403, "GET", path, nil)
 	}
 	a.As(p).Want(t, 403, "DELETE", "/v1/users/connected/connections", nil)

@@ -26,5 +26,6 @@ func (a *apiWorld) testDiagnosisIsForAdminsAndTheUser(t *testing.T) {
 	a.AdminClient.Want(t, http.StatusOK, "GET", "/v1/connection-events?user=diagnosed&all=true", nil)
 	a.AdminClient.Want(t, http.StatusNotFound, "GET", "/v1/connection-events?user=nobody", nil)
 	a.API(3, p).Want(t, http.StatusForbidden, "GET", "/v1/users/"+a.Admin.Key().NKey()+"/diagnosis", nil)
-	a.API(3, p).Want(t, http.StatusForbidden, "GET", "/v1/connection-events", nil)
+	a.API(3, p).Want(t, http.StatusOK, "GET", "/v1/connection-events", nil)
+	a.API(3, p).Want(t, http.StatusForbidden, "GET", "/v1/connection-events?app_account=shop", nil)
 }

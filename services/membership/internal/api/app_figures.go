@@ -135,8 +135,8 @@ func appStatsOperations() []operation {
 			ID: "listAttention", Method: http.MethodGet, Path: "/v1/attention", Tag: "cluster",
 			Summary: "List application problems, upcoming expiries and remote sites",
 			Detail: "Returns stream and consumer problems (most serious first), access and credentials that will expire, " +
-				"and the status of leaf nodes. Admins and auditors see all expiries, while other users see only their " +
-				"own. " + visibilityNote,
+				"and the status of leaf nodes. Admins and auditors see all expiries, rejected logins and deleted streams, while other users see their " +
+				"own and those of the accounts that they may see. " + visibilityNote,
 			Response: bus.Attention{Items: []bus.AttentionItem{stalled}, Total: 1, AppCoverage: coverage},
 		}, appStatsList, (*api).listAttention),
 	}

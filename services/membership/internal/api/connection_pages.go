@@ -25,8 +25,14 @@ type connectionPages struct {
 	lists map[pagedListKey]*pagedList
 }
 
+// pageReader is the caller for whom a list was built. A change of their scope must not leave them the earlier list.
+type pageReader struct {
+	key   bus.UserKey
+	scope string
+}
+
 type pagedListKey struct {
-	caller bus.UserKey
+	caller pageReader
 	query  bus.ConnectionQuery
 }
 
@@ -38,7 +44,7 @@ type pagedList struct {
 // read returns one page of NATS connections for an already authorized caller. For a first page, it calls fetch to get
 // the whole list from the servers, and caches that list. Later pages come from the cache, unless the list has expired.
 func (p *connectionPages) read(
-	caller bus.UserKey, in *connectionQuery, fetch func(bus.ConnectionQuery) (bus.ConnectionList, error),
+	caller pageReader, in *connectionQuery, fetch func(bus.ConnectionQuery) (bus.ConnectionList, error),
 ) (list bus.ConnectionList, err error) {
 	key := pagedListKey{caller, bus.ConnectionQuery{
 		User: string(in.User), Room: in.Room, Server: string(in.Server), Account: in.Account, Subject: in.Subject,

@@ -23,7 +23,7 @@ func TestPagesOfConnectionsShareOneList(t *testing.T) {
 		read := func(caller byte, q connectionQuery, wantFetched int) bus.ConnectionList {
 			t.Helper()
 			q.Limit = 500
-			page, err := pages.read(bus.UserKey{caller}, &q, fetch)
+			page, err := pages.read(pageReader{key: bus.UserKey{caller}}, &q, fetch)
 			if err != nil || fetched != wantFetched {
 				t.Fatalf("%d lists, want %d: %v", fetched, wantFetched, err)
 			}

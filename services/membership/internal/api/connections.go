@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 
 	"unibus.internal/bus"
@@ -34,8 +35,24 @@ type kickRequest struct {
 	CID    uint64          `query:"cid" minimum:"1" doc:"Only close the connection with this connection ID. Requires server."`
 }
 
+func (q *connectionQuery) target(c *caller) target {
+	if q.Room != "" { // it would reveal the room's members
+		return target{}
+	}
+	return c.connectionsTarget(q.User, q.Account)
+}
+
 func (a *api) listConnections(ctx context.Context, c *caller, in *connectionQuery) (bus.ConnectionList, error) {
-	return a.connectionPages.read(c.key, in, func(q bus.ConnectionQuery) (bus.ConnectionList, error) { return c.admin.Connections(ctx, q) })
+	if err := c.checkUserFilter(in.User, in.Account); err != nil {
+		return bus.ConnectionList{}, err
+	}
+
+	reader := pageReader{key: c.key, scope: fmt.Sprint(c.isAdminOrAuditor(), c.accountsWith(viewer))}
+	return a.connectionPages.read(reader, in, func(q bus.ConnectionQuery) (bus.ConnectionList, error) {
+		list, err := c.admin.Connections(ctx, q)
+		list.IsPartial = c.isListPartial(in.Account)
+		return c.visibleConnections(list), err
+	})
 }
 
 func (r *kickRequest) check(*caller) error {
@@ -54,7 +71,8 @@ func connectionOperations() []operation {
 		queryOperation(route.Spec{
 			ID: "listConnections", Method: http.MethodGet, Path: "/v1/connections", Tag: "connections",
 			Summary: "List open NATS connections",
-			Detail: "Requires the admin or auditor role. Connections are sorted by server and connection ID. The first " +
+			Detail: connectionScopeNote + "Only admins and auditors may filter by room. " +
+				"Connections are sorted by server and connection ID. The first " +
 				"page is current, but later pages are cached, and can be 5 seconds old. Servers that don't respond are " +
 				"listed in `missing`, and their connections are omitted. " + pagingNote,
 			Response: example, Errors: errors,

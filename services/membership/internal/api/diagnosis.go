@@ -19,10 +19,76 @@ const (
 	maxDiagnosedConnections = 100
 )
 
+type diagnosisQuery struct {
+	User    apibody.UserName `path:"user"`
+	Account bus.AppAccount   `query:"app_account" doc:"Only include what concerns this application account."`
+}
+
+func (q *diagnosisQuery) target(c *caller) target {
+	// Without an account, any that the caller views will do. The response is limited to those that the user belongs to.
+	account := q.Account
+	if viewed := c.accountsWith(viewer); account == "" && len(viewed) > 0 {
+		account = viewed[0]
+	}
+
+	t := c.accountTarget(account)
+	t.user = c.lookupUserKey(q.User, "")
+	return t
+}
+
+// resolve replaces the username with that user's key.
+func (q *diagnosisQuery) resolve(c *caller) error {
+	u, err := c.findTeammate(q.User, q.Account)
+	q.User = apibody.UserName(u.Key.NKey())
+	return err
+}
+
 // diagnoseUser collects what is needed to see why a user's applications can or can't connect: the user's grants, login
-// tokens, workload logins, open connections, and recent rejected logins and disconnects.
-func (a *api) diagnoseUser(ctx context.Context, c *caller, in *userPath) (bus.UserDiagnosis, error) {
-	user := string(in.User)
+// tokens, workload logins, open connections, and recent connection events.
+func (a *api) diagnoseUser(ctx context.Context, c *caller, in *diagnosisQuery) (bus.UserDiagnosis, error) {
+	u, err := c.findTeammate(in.User, in.Account)
+	if err != nil {
+		return bus.UserDiagnosis{}, err
+	}
+	diagnosis, err := a.readLogins(ctx, c, u.Key.NKey())
+	if err != nil {
+		return bus.UserDiagnosis{}, err
+	}
+
+	switch {
+	case !c.isAdminOrAuditor() && u.Key != c.key:
+		limitToAccounts(&diagnosis, c.accountsSharedWith(u, in.Account))
+	case in.Account != "":
+		limitToAccounts(&diagnosis, []bus.AppAccount{in.Account})
+	}
+
+	open := diagnosis.Connections
+	diagnosis.Stalls = c.withHintsFor(connevents.Stalls(c.state, open))
+
+	// The list is truncated, so put the connections with the largest backlog first.
+	slices.SortStableFunc(open, func(x, y bus.ConnectionInfo) int { return cmp.Compare(y.PendingBytes, x.PendingBytes) })
+	diagnosis.ConnectionCount = len(open)
+	diagnosis.Connections = open[:min(len(open), maxDiagnosedConnections)]
+
+	query := connevents.Query{Keys: c.visibleKeysOf(u.Handle, u.Key), Account: in.Account, All: true}
+	history := a.connEvents.Find(c.state, c.connectionScope(), query, maxListedEvents)
+	diagnosis.KnownSince = history.KnownSince
+	diagnosis.ViolationCoverage = a.violationCoverage()
+	for _, e := range c.withHintsFor(history.Events) {
+		switch e.Kind {
+		case bus.Refusal:
+			diagnosis.Refusals = append(diagnosis.Refusals, e)
+		case bus.Violation:
+			diagnosis.Violations = append(diagnosis.Violations, e)
+		default:
+			diagnosis.Disconnects = append(diagnosis.Disconnects, e)
+		}
+	}
+	return diagnosis, nil
+}
+
+// readLogins returns a diagnosis with all of a user's grants, tokens, workload logins and connections, and no events.
+func (a *api) readLogins(ctx context.Context, c *caller, user string) (bus.UserDiagnosis, error) {
 	detail, err := c.admin.User(ctx, user)
 	if err != nil {
 		return bus.UserDiagnosis{}, err
@@ -44,47 +110,14 @@ func (a *api) diagnoseUser(ctx context.Context, c *caller, in *userPath) (bus.Us
 	}
 
 	open, err := c.admin.Connections(ctx, bus.ConnectionQuery{User: user})
-	if err != nil {
-		return diagnosis, err
-	}
-
-	diagnosis.Stalls = connevents.Stalls(c.state, open.Connections)
-
-	// The list is truncated, so put the connections with the largest backlog first.
-	slices.SortStableFunc(open.Connections, func(x, y bus.ConnectionInfo) int { return cmp.Compare(y.PendingBytes, x.PendingBytes) })
-	diagnosis.ConnectionCount = len(open.Connections)
-	diagnosis.Connections = open.Connections[:min(len(open.Connections), maxDiagnosedConnections)]
+	diagnosis.Connections = open.Connections
 	diagnosis.Missing = open.Missing // the servers that didn't respond
-
-	history := a.connEvents.Find(c.state, connevents.Query{Keys: c.visibleKeysOf(detail.UserInfo), All: true}, maxListedEvents)
-	diagnosis.KnownSince = history.KnownSince
-	for _, e := range history.Events {
-		if e.Kind == bus.Refusal {
-			diagnosis.Refusals = append(diagnosis.Refusals, e)
-		} else {
-			diagnosis.Disconnects = append(diagnosis.Disconnects, e)
-		}
-	}
-	return diagnosis, nil
+	return diagnosis, err
 }
 
-// visibleKeysOf returns those of user u's current and former keys that the caller may see. Former keys matter because
-// an application that was overlooked in a key rotation may still use one.
-//
-// Admins and auditors see them all. Any other caller sees only the key that they are using and the keys that it
-// replaced. That leaves out the keys of another host that had the username before.
-func (c *caller) visibleKeysOf(u bus.UserInfo) []bus.UserKey {
-	keys, _ := c.state.KeysOf(string(u.Handle))
-	if !slices.Contains(keys, u.SignPub) { // the username now belongs to somebody else
-		return []bus.UserKey{u.SignPub}
-	}
-
-	// Drop a key if none of the three reasons to show it applies.
-	return slices.DeleteFunc(keys, func(k bus.UserKey) bool {
-		return !c.isAdminOrAuditor() &&
-			k != c.key &&
-			!c.state.Replaced(k /* former */, c.key /* current */)
-	})
+// violationCoverage says which of the cluster's nodes report permission violations.
+func (a *api) violationCoverage() *bus.ViolationCoverage {
+	return a.connEvents.ViolationCoverage(a.cluster())
 }
 
 type connectionEventsQuery struct {
@@ -94,9 +127,16 @@ type connectionEventsQuery struct {
 	All     bool             `query:"all" doc:"Also list routine events, such as a client closing its own connection."`
 }
 
-// listConnectionEvents returns the recent rejected logins and disconnects, and the stalled connections, that match the
-// query.
+func (q *connectionEventsQuery) target(c *caller) target {
+	return c.connectionsTarget(q.User, q.Account)
+}
+
+// listConnectionEvents returns the recent rejected logins, disconnects and permission violations, and the stalled
+// connections, that match the query and that the caller may see.
 func (a *api) listConnectionEvents(ctx context.Context, c *caller, in *connectionEventsQuery) (list bus.ConnectionEventList, err error) {
+	if err := c.checkUserFilter(in.User, in.Account); err != nil {
+		return list, err
+	}
 	q := connevents.Query{Account: in.Account, Since: in.Since, All: in.All}
 	if in.User != "" {
 		if q.Keys, err = c.state.KeysOf(string(in.User)); err != nil {
@@ -104,17 +144,18 @@ func (a *api) listConnectionEvents(ctx context.Context, c *caller, in *connectio
 		}
 	}
 
-	list = a.connEvents.Find(c.state, q, maxListedEvents)
-	if !connevents.HasPrivateInboxes(c.state) {
-		return list, nil
-	}
+	list = a.connEvents.Find(c.state, c.connectionScope(), q, maxListedEvents)
+	list.IsPartial = c.isListPartial(in.Account)
+	list.ViolationCoverage = a.violationCoverage()
 
-	// Ignore an error: the recorded events are needed most when the servers don't respond.
-	open, _ := c.admin.Connections(ctx, bus.ConnectionQuery{User: string(in.User), Account: in.Account})
-	stalls := connevents.Stalls(c.state, open.Connections)
-	list.Total += len(stalls)
-	list.Events = append(list.Events, stalls...) // last, because healthy publishers look the same and must not hide a rejected login
-	list.Events = list.Events[:min(len(list.Events), maxListedEvents)]
+	if connevents.HasPrivateInboxes(c.state, in.Account) {
+		// Ignore an error: the recorded events are needed most when the servers don't respond.
+		open, _ := c.admin.Connections(ctx, bus.ConnectionQuery{User: string(in.User), Account: in.Account})
+		stalls := connevents.Stalls(c.state, c.visibleConnections(open).Connections)
+		list.Total += len(stalls)
+		list.Events = append(list.Events, stalls...) // last, because healthy publishers look the same and must not hide a rejected login
+	}
+	list.Events = c.withHintsFor(list.Events[:min(len(list.Events), maxListedEvents)])
 	return list, nil
 }
 
@@ -132,9 +173,10 @@ func diagnosisOperations() []operation {
 		queryOperation(route.Spec{
 			ID: "diagnoseUser", Method: http.MethodGet, Path: "/v1/users/{user}/diagnosis", Tag: "connections",
 			Summary: "Diagnose a user's connection problems",
-			Detail: "Available to admins, auditors and the user concerned. Returns the user's account access, login tokens and " +
-				"connections, along with recent rejected logins and disconnects and how to fix them. Permission " +
-				"violations aren't included, because they only appear in the nats-server logs.",
+			Detail: "Returns the user's account access, login tokens and connections, along with recent rejected logins, " +
+				"disconnects and permission violations and how to fix them. Admins, auditors and the user concerned get all " +
+				"of it. Other users only get the accounts in which they have full or read-only access, and in which this " +
+				"user has or had a grant.",
 			Response: bus.UserDiagnosis{
 				User: exampleUser, Grants: []bus.GrantInfo{}, Tokens: []bus.LoginTokenInfo{}, Connections: []bus.ConnectionInfo{exampleConnection},
 				ConnectionCount: 1, Missing: []string{}, Refusals: []bus.ConnectionEvent{refusal}, Disconnects: []bus.ConnectionEvent{}, KnownSince: at,
@@ -143,9 +185,9 @@ func diagnosisOperations() []operation {
 		}, userAccess, (*api).diagnoseUser),
 		queryOperation(route.Spec{
 			ID: "listConnectionEvents", Method: http.MethodGet, Path: "/v1/connection-events", Tag: "connections",
-			Summary: "List recent rejected logins and disconnects",
-			Detail: "Requires the admin or auditor role. Events are listed newest first, and are kept in memory for up to " +
-				"a week. Repeats with the same user, reason, NATS account and login token are listed once, with a count. " +
+			Summary: "List recent rejected logins, disconnects and permission violations",
+			Detail: connectionScopeNote + "Events are listed newest first, and are kept in memory for up to " +
+				"a week. Repeats with the same user, reason, NATS account, login token and subject are listed once, with a count. " +
 				"Open connections that receive no replies come last.",
 			Response: bus.ConnectionEventList{Events: []bus.ConnectionEvent{refusal}, Total: 1, KnownSince: at}, Errors: errors,
 		}, connectionList, (*api).listConnectionEvents),

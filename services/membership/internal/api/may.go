@@ -139,7 +139,7 @@ func checkPermission(who principal, act action, t target) error {
 	case meShow, meEncryptionKey, meConsent, userShow, roomList, publishStreamOpen, audit.AccessRequestCreate:
 		return nil // these concern the caller, or show only what the caller may see
 	case userList, audit.UserAdd, audit.UserSet, audit.UserRevoke, audit.UserSuspend, audit.UserResume, audit.UserKeepSecrets,
-		connectionList, audit.ConnectionKick, audit.InviteCreate, inviteList, audit.InviteWithdraw, audit.InviteTakeOver,
+		audit.ConnectionKick, audit.InviteCreate, inviteList, audit.InviteWithdraw, audit.InviteTakeOver,
 		audit.InviteRenew, audit.AccountGrant, grantPreview, planPreview, audit.AccountRevoke,
 		issuerList, audit.IssuerSet, audit.IssuerRemove, audit.WorkloadSet, audit.WorkloadRevoke, workloadTest, machineCheck,
 		roomListAll, auditList, auditVerify, clusterShow, ssoShow, ssoTest, audit.SSOSet:
@@ -147,6 +147,9 @@ func checkPermission(who principal, act action, t target) error {
 	case audit.UserRotate, userAccess, loginList, audit.TokenCreate, audit.TokenRotate, audit.TokenRevoke:
 		// The Store checks that an admin creates tokens only for machines.
 		return forbidUnless(who.role == bus.Admin || who.key == t.user, "only an admin may do this for another user")
+	case connectionList:
+		return forbidUnless(who.role == bus.Admin || who.key == t.user,
+			"you may only see your own connections, and those to accounts in which you have full or read-only access")
 	case appStatsList:
 		return forbidUnless(!t.statsForbidden,
 			"only admins, auditors and users with full or read-only access to an account may view its streams and consumers")

@@ -26,7 +26,7 @@ var mayTable = map[action]string{
 	audit.UserRevoke:     "y     f     f      f      f      f        f",
 	audit.UserSuspend:    "y     f     f      f      f      f        f",
 	audit.UserResume:     "y     f     f      f      f      f        f",
-	connectionList:       "y     f     f      f      f      f        f",
+	connectionList:       "y     f     f      f      f      f        y",
 	audit.ConnectionKick: "y     f     f      f      f      f        f",
 	audit.InviteCreate:   "y     f     f      f      f      f        f",
 	inviteList:           "y     f     f      f      f      f        f",

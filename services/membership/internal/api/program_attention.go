@@ -17,28 +17,37 @@ const attentionLinkFailing bus.AttentionKind = "link_failing"
 
 // clientAttentionItems lists the problems with NATS clients: rejected logins, dropped slow consumers, leaf node links
 // that keep failing, and recent requests to delete or purge streams. It reads only memory. Callers other than admins
-// and auditors get only their own rejections and disconnects.
+// and auditors get only their own problems, and those of the accounts that they view.
 func (a *api) clientAttentionItems(_ context.Context, c *caller) (items []bus.AttentionItem) {
-	// List only the newest problem of each kind for each user.
+	// List only the newest problem of each kind for each user and account.
 	type problemKey struct {
-		nkey string
-		kind bus.ConnectionEventKind
+		nkey    string
+		account bus.AppAccount
+		kind    bus.ConnectionEventKind
 	}
 	listed := map[problemKey]bool{}
-	for _, trouble := range a.connEvents.Troubles(c.state) {
-		isVisible := c.isAdminOrAuditor() || trouble.NKey == c.key.NKey()
-		if key := (problemKey{trouble.NKey, trouble.Kind}); isVisible && !listed[key] {
-			listed[key] = true
-			items = append(items, connectionProblemItem(trouble, c.state.Now))
+	for _, trouble := range a.connEvents.Troubles(c.state, c.connectionScope()) {
+		key := problemKey{trouble.NKey, trouble.Account, trouble.Kind}
+		if listed[key] {
+			continue
 		}
+		listed[key] = true
+		item := connectionProblemItem(trouble, c.state.Now)
+		item.Next = c.nextStepFor(item.Next, item.User, item.Account)
+		items = append(items, item)
 	}
 
-	if !c.isAdminOrAuditor() {
-		return items
-	}
+	isVisible := c.statsVisibility()
 	for _, removal := range a.streamAudit.RemovedSince(c.state.Now.Add(-connevents.AttentionWindow)) {
+		if !isVisible(removal.Account) {
+			continue
+		}
 		u, _, _ := c.state.Find(removal.NKey)
-		items = append(items, streamRemovalItem(removal, u.Handle, c.state.Now))
+		item := streamRemovalItem(removal, u.Handle, c.state.Now)
+		if !c.isAdminOrAuditor() && c.standingIn(removal.Account) < owner { // they may not read the audit log
+			item.Next = bus.Command("unibusctl stream list --account %s", removal.Account)
+		}
+		items = append(items, item)
 	}
 	return items
 }

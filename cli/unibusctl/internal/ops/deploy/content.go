@@ -57,6 +57,7 @@ var unitFileKinds = []struct{ pattern, dir string }{
 	{"unibus-backup-state.service.d/*.conf", "/usr/lib/systemd/system/unibus-backup-state.service.d"},
 	{"unibus-backup@.service.d/*.conf", "/usr/lib/systemd/system/unibus-backup@.service.d"},
 	{"*.path", "/usr/lib/systemd/system"},
+	{"*.socket", "/usr/lib/systemd/system"},
 	{"*.target", "/usr/lib/systemd/system"},
 	{"*.timer", "/usr/lib/systemd/system"},
 	{"sysusers.d/*.conf", "/usr/lib/sysusers.d"},
@@ -142,7 +143,7 @@ func (s Sources) readUnits(binDir string) (files []remote.File, err error) {
 			return nil, fmt.Errorf("cannot find the systemd unit files: %w", err)
 		}
 
-		if len(names) == 0 {
+		if len(names) == 0 && kind.pattern != "*.socket" { // earlier releases have no socket unit
 			return nil, bus.E(bus.NotFound, "cannot find the systemd unit files: there is no %s",
 				filepath.Join(dir, kind.pattern)).WithHint("set --units DIR to the " +
 				"deploy/systemd directory of a release")

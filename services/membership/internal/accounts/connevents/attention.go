@@ -39,16 +39,19 @@ type Trouble struct {
 // IsRepeated reports whether the trouble has happened again and again.
 func (t Trouble) IsRepeated() bool { return t.RunCount >= minRunCount }
 
-// Troubles returns the connection events that need attention, newest first. There are three kinds:
+// Troubles returns the connection events that scope sees and that need attention, newest first. There are three kinds:
 //   - slow consumers that the server dropped recently
 //   - leaf node connections that keep failing
 //   - applications whose logins are being rejected
-func (t *Tracker) Troubles(state access.State) (troubles []Trouble) {
+func (t *Tracker) Troubles(state access.State, scope Scope) (troubles []Trouble) {
 	now := t.cfg.Now()
 
 	// Find the disconnects of the first two kinds, and all rejected logins that are still relevant and won't stop by
 	// themselves.
-	candidates, _ := t.events.find(now, func(e event) bool {
+	candidates, _ := t.findVisible(state, scope, func(e event) bool {
+		if e.Kind == bus.Violation || e.isOfOutsider { // an outsider's failure is no problem of the account
+			return false
+		}
 		if e.Kind == bus.Disconnect {
 			hasLostMessages := e.Reason == reasonSlowConsumer && now.Sub(e.Last) < AttentionWindow // even if it reconnected immediately
 			return hasLostMessages || (isFailingLink(e) && e.isCurrent(now))
@@ -162,7 +165,7 @@ func (c refusedCollector) Describe(ch chan<- *prometheus.Desc) {
 }
 
 func (c refusedCollector) Collect(ch chan<- prometheus.Metric) {
-	troubles := c.tracker.Troubles(c.tracker.state())
+	troubles := c.tracker.Troubles(c.tracker.state(), Scope{IsAll: true})
 	c.collectLockedOut(ch, troubles)
 	c.collectRepeated(ch, troubles)
 }

@@ -14,17 +14,17 @@ import (
 const (
 	// retention is how long an event is kept after its last occurrence.
 	retention = 7 * 24 * time.Hour
-	// maxUsers, maxEventsPerKind and maxAnonymousEvents bound the memory to about 50 MB.
+	// maxUsers, maxEventsPerKind and maxAnonymousEvents bound the memory to about 100 MB.
 	maxUsers           = 10_000
 	maxEventsPerKind   = 8
 	maxAnonymousEvents = 50
 )
 
-// event aggregates the rejected logins or disconnects that have the same Kind and Login. Events without a user must
-// also have the same Address.
+// event aggregates the rejected logins, disconnects or permission violations that have the same eventKey.
 type event struct {
 	Kind bus.ConnectionEventKind `json:"kind"`
 	connreport.Login
+	Subject string    `json:"subject,omitempty"` // what a violation denied
 	Detail  string    `json:"detail,omitempty"`
 	Node    string    `json:"node"`
 	Address string    `json:"address"`
@@ -43,11 +43,28 @@ type event struct {
 	// These are set only in the copies that eventLog.find returns.
 	Recovered bool      `json:"recovered,omitempty"` // the user has connected to this account since
 	LastLogin time.Time `json:"last_login,omitzero"` // to this account or, failing that, to any
+
+	lastLoginHere time.Time // to this account
+	isOfOutsider  bool      // Scope.project has found that the user never belonged to the account
 }
 
-func (e event) isSameAs(other event) bool {
-	return e.Kind == other.Kind && e.Login == other.Login && (e.User != "" || e.Address == other.Address)
+// eventKey is what the occurrences of an event have in common.
+type eventKey struct {
+	kind    bus.ConnectionEventKind
+	login   connreport.Login
+	subject string
+	address string // only for an event without a user
 }
+
+func (e event) key() eventKey {
+	key := eventKey{kind: e.Kind, login: e.Login, subject: e.Subject}
+	if e.User == "" {
+		key.address = e.Address
+	}
+	return key
+}
+
+func (e event) isSameAs(other event) bool { return e.key() == other.key() }
 
 // isCurrent reports whether the problem behind e, a rejected login or a disconnect, may still be occurring. That is the
 // case if it last occurred recently enough for its kind.
@@ -76,7 +93,8 @@ type userHistory struct {
 
 // withRecovery returns e with LastLogin and Recovered filled in from the user's logins.
 func (h *userHistory) withRecovery(e event) event {
-	e.LastLogin = h.lastLoginByAccount[e.Account]
+	e.lastLoginHere = h.lastLoginByAccount[e.Account]
+	e.LastLogin = e.lastLoginHere
 	e.Recovered = e.LastLogin.After(e.Last)
 	if e.LastLogin.IsZero() { // the application may have asked for the wrong account
 		e.LastLogin = h.lastLoginAnywhere
@@ -188,10 +206,16 @@ func (h *userHistory) insert(e event) {
 	}
 
 	// Drop the oldest unimportant event: a routine disconnect, or a login failure that anybody could have caused
-	// because its credential wasn't verified. If there is none, drop the oldest of the rest.
+	// because its credential wasn't verified. If there is none, drop the oldest of the rest. Take it from the account with
+	// the most events, so that a user's trouble in one account can't hide that in another.
+	countByAccount := map[bus.AppAccount]int{}
+	for _, other := range sameKind {
+		countByAccount[other.Account]++
+	}
 	importance := func(e event) int { return boolToInt(!e.Unverified && !isRoutine(e)) }
 	leastUseful := slices.MinFunc(sameKind, func(a, b event) int {
 		return cmp.Or(cmp.Compare(importance(a), importance(b)),
+			cmp.Compare(countByAccount[b.Account], countByAccount[a.Account]),
 			a.Last.Compare(b.Last))
 	})
 	h.events = slices.DeleteFunc(h.events, leastUseful.isSameAs)

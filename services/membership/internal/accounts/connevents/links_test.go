@@ -76,7 +76,7 @@ func TestNewTokenIsOfTheSameKind(t *testing.T) {
 		for _, reason := range []string{"token_ended", "token"} {
 			f := newFixture(t)
 			f.refuse(f.addTokenUser(isLeaf, reason))
-			if got := f.Find(f.state(), Query{}, 1).Events[0].Next; got != want {
+			if got := f.Find(f.state(), Scope{IsAll: true}, Query{}, 1).Events[0].Next; got != want {
 				t.Errorf("after %s the next step is %q, want %q", reason, got, want)
 			}
 		}
@@ -93,7 +93,7 @@ func TestSiteThatKeepsRestartingShowsItsReason(t *testing.T) {
 		f.pass(time.Second)
 		f.disconnect(login, opened)
 		f.pass(time.Second)
-		if got := f.Find(f.state(), Query{}, 10); got.Total != want {
+		if got := f.Find(f.state(), Scope{IsAll: true}, Query{}, 10); got.Total != want {
 			t.Errorf("%d events are listed, want %d: %+v", got.Total, want, got.Events)
 		}
 	}

@@ -48,11 +48,15 @@ func privateInboxRights(state access.State, key bus.UserKey, account bus.AppAcco
 	return grant.AccountRights, hasGrant && grant.Inbox != ""
 }
 
-// HasPrivateInboxes reports whether any user has a private inbox. If not, [Stalls] finds nothing.
-func HasPrivateInboxes(state access.State) bool {
-	return slices.ContainsFunc(state.UsersWithLogins(), func(u record.User) bool {
-		return slices.ContainsFunc(u.ValidGrants(state.Now), func(g record.AccountGrant) bool { return g.Inbox != "" })
-	})
+// HasPrivateInboxes reports whether any user of account has a private inbox, or any user at all if account is empty. If
+// not, [Stalls] finds nothing.
+func HasPrivateInboxes(state access.State, account bus.AppAccount) bool {
+	for u := range access.UsersOfAccount(state, account) {
+		if slices.ContainsFunc(u.ValidGrants(state.Now), func(g record.AccountGrant) bool { return g.Inbox != "" }) {
+			return true
+		}
+	}
+	return false
 }
 
 // Stalls returns an event for each user, account and token with open connections that seem to lack their inbox prefix.

@@ -46,7 +46,7 @@ func TestClientWithoutInboxPrefixIsReported(t *testing.T) {
 			u.Key.NKey(), start.Format(time.RFC3339Nano), c.seen.sent, c.seen.received)
 		e, _ := sys.ParseEvent(data)
 		f.HandleServerEvent(&nats.Msg{Subject: "sys.app.shop.DISCONNECT", Data: data}, e)
-		disconnects := f.Find(f.state(), Query{}, 10).Events
+		disconnects := f.Find(f.state(), Scope{IsAll: true}, Query{}, 10).Events
 
 		for _, events := range [][]bus.ConnectionEvent{stalls, disconnects} {
 			if isReported := len(events) == 1 && strings.HasSuffix(events[0].Summary, "inbox prefix (_INBOX.web)"); isReported != c.isReported {

@@ -7,7 +7,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/account/connreport"
 	"unibus.internal/internal/control/access"
-	"unibus.internal/internal/control/record"
 )
 
 // Query selects events. The zero value selects all that are not routine.
@@ -18,14 +17,14 @@ type Query struct {
 	All     bool // include routine events
 }
 
-// Find returns up to limit of the newest events that match q, each with an explanation.
-func (t *Tracker) Find(state access.State, q Query, limit int) bus.ConnectionEventList {
+// Find returns up to limit of the newest events that scope sees and that match q, each with an explanation.
+func (t *Tracker) Find(state access.State, scope Scope, q Query, limit int) bus.ConnectionEventList {
 	nkeys := make([]string, len(q.Keys))
 	for i, k := range q.Keys {
 		nkeys[i] = k.NKey()
 	}
 
-	events, knownSince := t.events.find(t.cfg.Now(), func(e event) bool {
+	events, knownSince := t.findVisible(state, scope, func(e event) bool {
 		matchesUser := q.Keys == nil || slices.Contains(nkeys, e.User)
 		matchesAccount := q.Account == "" || e.Account == q.Account
 		return matchesUser && matchesAccount && !e.Last.Before(q.Since) && (q.All || !isRoutine(e)) // All includes the routine disconnects that healthy applications have too
@@ -44,15 +43,18 @@ func apiTime(t time.Time) time.Time { return t.UTC().Truncate(time.Millisecond) 
 // with advice on fixing it.
 func describe(state access.State, e event) bus.ConnectionEvent {
 	out := bus.ConnectionEvent{
-		Kind: e.Kind, NKey: e.User, Account: e.Account, Token: e.Token, Reason: e.Reason,
+		Kind: e.Kind, NKey: e.User, Account: e.Account, Token: e.Token, Reason: e.Reason, Subject: e.Subject,
 		Count: e.Count, First: apiTime(e.First), Last: apiTime(e.Last), Node: e.Node, Address: e.Address, Client: e.Client,
 		Unverified: e.Unverified, Routine: isRoutine(e), Recovered: e.Recovered,
 	}
-	var u record.User
-	if key, err := bus.ParseUserKey(e.User); err == nil {
-		u, _, _ = state.User(key)
-		out.Handle = u.Handle
-		out.Machine = u.Kind().IsMachine()
+	u := userOf(state, e)
+	out.Handle = u.Handle
+	out.Machine = u.Kind().IsMachine()
+
+	if e.Kind == bus.Violation {
+		out.Recovered = false // a login says nothing about a permission
+		out.Explanation = explainViolation(state, out)
+		return out
 	}
 
 	// Start with the general explanation. Then adapt it to a leaf node, and to the login tokens that the user has.

@@ -16,6 +16,7 @@ import (
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/internal/tick"
+	"unibus.internal/services/membership/internal/accounts/violations"
 )
 
 // A node requests its peers' events on requestPrefix, and receives them on responsePrefix. Its name follows either
@@ -42,22 +43,40 @@ const (
 type page struct {
 	Events     []event   `json:"events"`
 	KnownSince time.Time `json:"known_since"`
+
+	// Violations has its own field, so that an older node doesn't take them for disconnects.
+	Violations []event `json:"violations,omitempty"`
+}
+
+func newPage(events []event, knownSince time.Time) page {
+	p := page{KnownSince: knownSince}
+	for _, e := range events {
+		if e.Kind == bus.Violation {
+			p.Violations = append(p.Violations, e)
+		} else {
+			p.Events = append(p.Events, e)
+		}
+	}
+	return p
 }
 
 // Config configures a Tracker.
 type Config struct {
-	Conn *nats.Conn // in account CTRL
-	View *lease.View
-	Node string
-	Now  func() time.Time
+	Conn    *nats.Conn // in account CTRL
+	View    *lease.View
+	Node    string
+	Monitor *sys.Monitor // of this node's server
+	Now     func() time.Time
 }
 
-// Tracker records rejected logins and disconnects on one node. It is safe for concurrent use.
+// Tracker records rejected logins, disconnects and permission violations on one node. It is safe for concurrent use.
 type Tracker struct {
 	cfg    Config
 	state  func() access.State
 	events *eventLog
 	kicks  *kickMatcher
+
+	reporters reporters
 }
 
 // New returns a Tracker that is subscribed to the auth services' reports and to the other nodes. The subscriptions last
@@ -66,6 +85,7 @@ func New(cfg Config) (*Tracker, error) {
 	t := &Tracker{cfg: cfg, state: cfg.View.State, events: newEventLog(cfg.Now()), kicks: newKickMatcher()}
 	for subject, handle := range map[string]nats.MsgHandler{
 		connreport.Subject: t.handleReport, requestPrefix + "*": t.handleRequest, responsePrefix + cfg.Node: t.handlePage,
+		violations.Subject: t.handleViolations,
 	} {
 		if _, err := cfg.Conn.Subscribe(subject, handle); err != nil {
 			return nil, bus.E(bus.Unavailable, "cannot subscribe to %s: %w", subject, err)
@@ -137,7 +157,7 @@ func (t *Tracker) sendEvents(node string) {
 
 	// Always end with an empty page, so that the node gets knownSince even if there are no events.
 	for _, part := range append(pages, nil) {
-		if body, err := json.Marshal(page{part, knownSince}); err == nil {
+		if body, err := json.Marshal(newPage(part, knownSince)); err == nil {
 			_ = t.cfg.Conn.Publish(responsePrefix+node, body)
 		}
 	}
@@ -146,7 +166,7 @@ func (t *Tracker) sendEvents(node string) {
 func (t *Tracker) handlePage(m *nats.Msg) {
 	var p page
 	if json.Unmarshal(m.Data, &p) == nil {
-		t.events.merge(p.Events, p.KnownSince)
+		t.events.merge(append(p.Events, p.Violations...), p.KnownSince)
 	}
 }
 

@@ -60,7 +60,7 @@ func (f fixture) serverEvent(nkey string, cid int, reason string) {
 func (f fixture) wantTroubles(when, want string) {
 	f.t.Helper()
 	got := ""
-	for _, t := range f.Troubles(f.state()) {
+	for _, t := range f.Troubles(f.state(), Scope{IsAll: true}) {
 		got += fmt.Sprintf("%s %s %d;", t.Handle, t.Reason, t.RunCount)
 	}
 	if got != want {
@@ -88,7 +88,7 @@ func TestRefusalNeedsAttentionUntilItIsMended(t *testing.T) {
 	f.wantTroubles("one program connects, and another may not", "billing no_grant 1;")
 	f.pass(time.Minute)
 	f.wantTroubles("the program has connected, and stays", "")
-	if e := f.Find(f.state(), Query{}, 10).Events; len(e) != 1 || e[0].Count != 4 || !e[0].Recovered {
+	if e := f.Find(f.state(), Scope{IsAll: true}, Query{}, 10).Events; len(e) != 1 || e[0].Count != 4 || !e[0].Recovered {
 		t.Errorf("the events are %+v", e)
 	}
 }
@@ -149,7 +149,7 @@ func TestFloodsAreBounded(t *testing.T) {
 	for i := range 2 * maxUsers {
 		f.events.recordLogin(fmt.Sprint("U", i), "shop", f.records.T)
 	}
-	events := f.Find(f.state(), Query{}, 100).Events
+	events := f.Find(f.state(), Scope{IsAll: true}, Query{}, 100).Events
 	if len(f.events.users) > maxUsers || len(events) != 8 || events[7].Reason != "revoked" {
 		t.Errorf("%d users, and the events %+v", len(f.events.users), events)
 	}
@@ -188,7 +188,7 @@ func TestCatchingUp(t *testing.T) {
 	restarted.events = newEventLog(old.records.T)
 	restarted.refuse(login)
 	events, knownSince := old.events.find(old.records.T, func(event) bool { return true })
-	body, _ := json.Marshal(page{events, knownSince})
+	body, _ := json.Marshal(newPage(events, knownSince))
 	for range 2 {
 		restarted.handlePage(&nats.Msg{Data: body})
 	}
@@ -230,7 +230,7 @@ func TestLockedOutMachine(t *testing.T) {
 		events, since := f.events.find(f.records.T, func(event) bool { return true })
 		f.events = newEventLog(f.records.T) // the node restarts, and catches up
 		f.events.merge(events, since)
-		if troubles := f.Troubles(f.state()); (len(troubles) == 1) != tt.isListed {
+		if troubles := f.Troubles(f.state(), Scope{IsAll: true}); (len(troubles) == 1) != tt.isListed {
 			t.Errorf("%s: %+v", tt.name, troubles)
 		}
 		f.serverEvent(u.Key.NKey(), 2, "")

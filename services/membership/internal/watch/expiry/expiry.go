@@ -86,11 +86,18 @@ func All(state access.State, presence Presence, nodes []bus.ClusterNode) []Item 
 	return l.sorted()
 }
 
-// OfUser is like All, but returns only one user's items.
-func OfUser(state access.State, presence Presence, key bus.UserKey) []Item {
+// OfUser is like All, but returns only one user's items, and other users' items in the given application accounts.
+func OfUser(state access.State, presence Presence, key bus.UserKey, accounts ...bus.AppAccount) []Item {
 	l := lister{state: state, presence: presence}
 	if u, _, isKnown := state.User(key); isKnown {
 		l.addUser(u)
+	}
+	for _, account := range accounts {
+		for u := range access.UsersOfAccount(state, account) {
+			if u.Key != key {
+				l.addTeammate(u, account)
+			}
+		}
 	}
 	return l.sorted()
 }

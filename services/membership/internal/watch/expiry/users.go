@@ -38,6 +38,30 @@ func (l *lister) addUser(u record.User) {
 	l.addMemberships(u, use)
 }
 
+// addTeammate adds what will expire of u's access to one application account: their login tokens, and a service's grant
+// or user. It doesn't ask when u was last seen, because that may have been in another account.
+func (l *lister) addTeammate(u record.User, account bus.AppAccount) {
+	_, isGranted := u.GrantFor(account, l.state.Now)
+	if !isGranted || !u.ActiveAt(l.state.Now) {
+		return
+	}
+
+	all := lister{state: l.state, presence: l.presence}
+	all.addTokens(u)
+	if u.Kind().IsMachine() && !u.Kind().IsHost() {
+		all.addGrants(u, inUse)
+		all.addUserExpiry(u, inUse)
+	}
+	for _, item := range all.items {
+		if item.Kind == bus.ExpiryOfUser {
+			item.Account = account
+		}
+		if item.Account == account {
+			l.items = append(l.items, item)
+		}
+	}
+}
+
 // usageOf classifies u's access by when it was last used. Without recent use, a person's access counts as unused. A
 // machine user's is only "unseen", because its application may just run rarely.
 func (l *lister) usageOf(u record.User, lastSeen time.Time) usage {
