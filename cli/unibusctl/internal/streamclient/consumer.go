@@ -25,6 +25,7 @@ type Consumer struct {
 	AckPolicy      string    `json:"ack_policy"`
 	AckWaitSeconds float64   `json:"ack_wait_seconds"`
 	MaxUnacked     int       `json:"max_unacked" doc:"The most messages that can be unacknowledged, or 0 for no limit."`
+	MaxDeliver     int       `json:"max_deliver" doc:"How often a message is delivered at most, or 0 for no limit."`
 
 	Position    uint64 `json:"position" doc:"The stream sequence up to which the consumer has delivered messages."`
 	AckFloor    uint64 `json:"ack_floor" doc:"The stream sequence up to which all messages are acknowledged."`
@@ -99,7 +100,7 @@ func (c *Client) readConsumer(ctx context.Context, name string) (*Consumer, erro
 		Position: info.Delivered.Stream, AckFloor: info.AckFloor.Stream,
 		Pending: info.Pending, Unacked: info.Unacknowledged, Redelivered: info.Redelivered,
 		Retention: stream.Config.Retention, LastSeq: stream.State.LastSeq, IsAhead: info.Delivered.Stream > stream.State.LastSeq,
-		StreamSubjects: append([]string{}, stream.Config.Subjects...), WaitingPulls: info.WaitingPulls,
+		MaxDeliver: max(config.MaxDeliver, 0), StreamSubjects: append([]string{}, stream.Config.Subjects...), WaitingPulls: info.WaitingPulls,
 		config: config.ConsumerConfig, hasAckFloorMoved: info.AckFloor.Consumer > 0,
 	}
 	consumer.Obstacles = findObstacles(consumer, info.readers, stream.Config)

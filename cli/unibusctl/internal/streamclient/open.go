@@ -44,9 +44,13 @@ func Open(
 	}
 	i := slices.IndexFunc(me.Grants, func(g bus.GrantInfo) bool { return g.Account == account })
 	if i < 0 {
-		return nil, bus.E(bus.Forbidden, "you can't read this stream: its messages are only for users with a grant for account %s, and "+
-			"you don't have one", account).
-			WithHint("ask an admin to run: unibusctl account grant %s %s %s --expires 1h", account, me.Handle, neededFlags(stream, consumerToAck))
+		err := bus.E(bus.Forbidden, "you can't read this stream: its messages are only for users with a grant for account %s, and "+
+			"you don't have one", account)
+		flags := neededFlags(stream, consumerToAck)
+		if me.Role == bus.Admin {
+			return nil, err.WithHint("unibusctl account grant %s %s %s --expires 1h", account, me.Handle, flags)
+		}
+		return nil, err.WithHint("ask an admin to run: unibusctl account grant %s %s %s --expires 1h", account, me.Handle, flags)
 	}
 
 	grantRights := me.Grants[i].AccountRights

@@ -19,7 +19,7 @@ import (
 func printDiagnosedUser(a *cmdutil.App, u bus.UserDetail, diagnosis bus.UserDiagnosis) error {
 	// If all its lists are empty, the JSON output leaves the diagnosis out, as it does with --direct.
 	hasNoDiagnosis := len(diagnosis.Grants)+len(diagnosis.Tokens)+len(diagnosis.Workloads)+
-		len(diagnosis.Connections)+len(diagnosis.Missing)+len(diagnosis.Refusals)+len(diagnosis.Disconnects) == 0
+		len(diagnosis.Connections)+len(diagnosis.Missing)+len(diagnosis.Refusals)+len(diagnosis.Disconnects)+len(diagnosis.Violations) == 0
 	switch {
 	case a.JSON && hasNoDiagnosis:
 		return printUser(a, u, nil /* quota */)
@@ -40,13 +40,13 @@ func printDiagnosedUser(a *cmdutil.App, u bus.UserDetail, diagnosis bus.UserDiag
 	return nil
 }
 
-// noteRecentProblems reports on stderr a user's recent missing replies, rejected logins, disconnects of a slow consumer,
-// and unexpected disconnects of a leaf node.
+// noteRecentProblems reports on stderr a user's recent missing replies, rejected logins, permission violations,
+// disconnects of a slow consumer, and unexpected disconnects of a leaf node.
 func noteRecentProblems(a *cmdutil.App, diagnosis bus.UserDiagnosis) {
-	for _, event := range slices.Concat(diagnosis.Stalls, diagnosis.Refusals, diagnosis.Disconnects) {
+	for _, event := range slices.Concat(diagnosis.Stalls, diagnosis.Refusals, diagnosis.Violations, diagnosis.Disconnects) {
 		isLeafLink := slices.ContainsFunc(diagnosis.Tokens, func(t bus.LoginTokenInfo) bool { return t.Leaf && t.ID == event.Token })
 		losesMessages := event.Reason == "slow_consumer" || event.Reason == bus.NoRepliesReason
-		isProblem := event.Kind == bus.Refusal || losesMessages || (isLeafLink && !event.Routine)
+		isProblem := event.Kind == bus.Refusal || event.Kind == bus.Violation || losesMessages || (isLeafLink && !event.Routine)
 		if isProblem && cmdutil.ClusterNow(a).Sub(event.Last) < cmdutil.RecentProblemAge {
 			a.Infof("%s", wording.OneLine(fmt.Sprintf("%s: %s. %s %s", cmdutil.EventLabel(event), cmdutil.DescribeEvent(a, event), event.Advice, event.Next)))
 		}
@@ -57,7 +57,9 @@ func noteRecentProblems(a *cmdutil.App, diagnosis bus.UserDiagnosis) {
 // lists are cut off by addTruncatedList, which then adds a line such as "Token: 5 more: COMMAND", with the label and
 // the command that it is given.
 func diagnosisFields(a *cmdutil.App, d bus.UserDiagnosis) (fields cmdutil.FieldList) {
-	user := d.User.Handle
+	if len(d.Accounts) > 0 {
+		fields.Add("Shown for", "account "+cmdutil.JoinEach(d.Accounts, func(account bus.AppAccount) string { return string(account) })+" only")
+	}
 
 	// Grants that have ended.
 	for _, g := range d.Grants {
@@ -67,11 +69,11 @@ func diagnosisFields(a *cmdutil.App, d bus.UserDiagnosis) (fields cmdutil.FieldL
 	}
 
 	tokens := validTokensFirst(d.Tokens)
-	addTruncatedList(a, &fields, "Token", tokens, len(tokens), bus.Command("unibusctl token list --user %s", user), func(t bus.LoginTokenInfo) {
+	addTruncatedList(a, &fields, "Token", tokens, len(tokens), listCommand("token list", d), func(t bus.LoginTokenInfo) {
 		fields.Add("Token", describeTokenState(a, t))
 	})
 
-	addTruncatedList(a, &fields, "Workload", d.Workloads, len(d.Workloads), bus.Command("unibusctl workload list --user %s", user), func(w bus.WorkloadInfo) {
+	addTruncatedList(a, &fields, "Workload", d.Workloads, len(d.Workloads), listCommand("workload list", d), func(w bus.WorkloadInfo) {
 		fields.Add("Workload", fmt.Sprintf("%s for %s, from issuer %s, %s", w.Name, w.Account, w.Issuer, workloadStatus(w)))
 	})
 
@@ -94,8 +96,7 @@ func validTokensFirst(oldestFirst []bus.LoginTokenInfo) []bus.LoginTokenInfo {
 
 // addConnectionFields adds the lines about a user's open connections, and about their recent connection problems.
 func addConnectionFields(a *cmdutil.App, fields *cmdutil.FieldList, d bus.UserDiagnosis) {
-	user := d.User.Handle
-	addTruncatedList(a, fields, "Connection", d.Connections, d.ConnectionCount, bus.Command("unibusctl conn list --user %s", user),
+	addTruncatedList(a, fields, "Connection", d.Connections, d.ConnectionCount, listCommand("conn list", d),
 		func(c bus.ConnectionInfo) { fields.Add("Connection", describeOpenConnection(a, c)) })
 	if len(d.Missing) > 0 { // Missing lists the nodes that didn't report their connections
 		fields.Add("Connection", "unknown on "+strings.Join(d.Missing, ", ")+", which did not answer")
@@ -119,17 +120,31 @@ func addConnectionFields(a *cmdutil.App, fields *cmdutil.FieldList, d bus.UserDi
 		}
 	}
 
-	// Stalls, rejected logins, and then disconnects. Each event gets its own label, so "Earlier" labels only the line that
+	// Stalls, rejected logins, violations, and then disconnects. Each event gets its own label, so "Earlier" labels only the line that
 	// counts the older ones left out. explained keeps the same advice from being printed twice.
 	explained := map[bus.Explanation]bool{}
-	for _, events := range [][]bus.ConnectionEvent{d.Stalls, d.Refusals, disconnects} {
-		addTruncatedList(a, fields, "Earlier", events, len(events), bus.Command("unibusctl conn problems --user %s --since 7d", user),
+	for _, events := range [][]bus.ConnectionEvent{d.Stalls, d.Refusals, d.Violations, disconnects} {
+		addTruncatedList(a, fields, "Earlier", events, len(events), listCommand("conn problems", d)+" --since 7d",
 			func(e bus.ConnectionEvent) { cmdutil.AddEvent(a, fields, e, explained) })
 	}
 
-	if isApplication {
-		fields.Add("Violations", a.CompleteCommands(bus.Command("see unibusctl logs --user %s", user)))
+	switch gap := cmdutil.DescribeViolationGap(d.ViolationCoverage); {
+	case !isApplication:
+	case gap != "":
+		fields.Add("Denied", gap)
+	case len(d.Violations) == 0:
+		fields.Add("Denied", "never since "+wording.FormatTime(&d.ViolationCoverage.Since))
 	}
+}
+
+// listCommand returns the command that lists more of the diagnosed user's items. If the diagnosis is limited to some
+// accounts, the reader may need to name one.
+func listCommand(list bus.ShellLiteral, d bus.UserDiagnosis) string {
+	command := bus.Command("unibusctl %s --user %s", list, d.User.Handle)
+	if len(d.Accounts) > 0 {
+		command += bus.Command(" --account %s", d.Accounts[0])
+	}
+	return command
 }
 
 // addTruncatedList calls add for the first few items, or for all with --verbose. If that is fewer than total, it adds a

@@ -41,6 +41,8 @@ func EventLabel(e bus.ConnectionEvent) string {
 		return "Refused"
 	case bus.Stall:
 		return "No replies"
+	case bus.Violation:
+		return "Denied"
 	default:
 		return "Disconnected"
 	}
@@ -83,5 +85,21 @@ func DescribeEvent(a *App, e bus.ConnectionEvent) string {
 		details = append(details, "has connected since")
 	}
 
-	return e.Summary + "; " + strings.Join(details, ", ")
+	summary := e.Summary
+	if e.Subject != "" {
+		summary += ": " + wording.Quote(e.Subject)
+	}
+	return summary + "; " + strings.Join(details, ", ")
+}
+
+// DescribeViolationGap says where permission violations are unknown, starting with that word. It returns "" if all nodes
+// report them. coverage may be nil.
+func DescribeViolationGap(coverage *bus.ViolationCoverage) string {
+	switch {
+	case coverage == nil:
+		return "unknown, because the node that responded hasn't been upgraded yet"
+	case len(coverage.Missing) > 0:
+		return "unknown on " + strings.Join(coverage.Missing, ", ") + " (down, not yet upgraded, or unable to read the server's log)"
+	}
+	return ""
 }

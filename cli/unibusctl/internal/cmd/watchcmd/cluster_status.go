@@ -71,7 +71,7 @@ func runClusterStatus(ctx context.Context, a *cmdutil.App) error {
 	// The format for a terminal.
 	if a.IsPretty() {
 		nameUnreachableNodes(a, health)
-		defer noteViolationLogs(a, clusterReport, attention)
+		defer noteViolations(a, attention)
 		defer printClusterNotes(a, health, clusterReport)
 		return showClusterStatus(a, health, clusterReport, streams, attention)
 	}

@@ -11,12 +11,24 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/client"
 	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wording"
 )
+
+// scopeHelp tells the reader of a command's help whose connections they see.
+const scopeHelp = "Admins and auditors see everything. Other users see what concerns themselves, and the accounts in which they\n" +
+	"have full or read-only access.\n\n"
+
+// notePartial says that a list leaves out what the user may not see.
+func notePartial(a *cmdutil.App, isPartial bool) {
+	if isPartial {
+		a.Infof("This covers only you, and the accounts in which you have full or read-only access.")
+	}
+}
 
 // ConnCommand returns `unibusctl conn` and its subcommands.
 func ConnCommand(a *cmdutil.App) *cli.Command {
@@ -35,6 +47,7 @@ func connListCommand(a *cmdutil.App) *cli.Command {
 			"\"publish stream\", or \"line\" if you use --verbose.\n\n" +
 			"To see who is subscribed to a subject, add --account and --subject. This doesn't find clients that read the subject " +
 			"from a stream: for those, see `unibusctl consumer list`.\n\n" +
+			scopeHelp +
 			"If a server doesn't respond, the command reports it, lists the other servers' connections and exits with\ncode 3.\n\n" +
 			"   unibusctl conn list --user alice\n   unibusctl conn list --room ops --server n2\n   unibusctl conn list --account shop\n" +
 			"   unibusctl conn list --account shop --subject orders.new",
@@ -73,7 +86,8 @@ func runConnList(ctx context.Context, a *cmdutil.App, q bus.ConnectionQuery) err
 	var limitEvents []bus.AuditRecord
 	list, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.ConnectionList, error) {
 		list, err := b.Connections(ctx, q)
-		if err == nil { // the audit query only adds warnings, so its error is ignored
+		// The limit is on connections to rooms, and a caller who gets a partial list may not read the audit log.
+		if err == nil && q.Account == "" && !list.IsPartial { // the query only adds warnings, so its error is ignored
 			limitEvents, _, _ = b.Audit(ctx,
 				bus.AuditQuery{Action: bus.AuditConnectionLimit, User: q.User, Since: a.Now().Add(-protocol.AuditConnectionLimitInterval)})
 		}
@@ -86,6 +100,7 @@ func runConnList(ctx context.Context, a *cmdutil.App, q bus.ConnectionQuery) err
 	if err := printConnections(a, list); err != nil {
 		return err
 	}
+	notePartial(a, list.IsPartial)
 
 	for _, c := range list.Connections {
 		if i := slices.IndexFunc(limitEvents, func(r bus.AuditRecord) bool { return r.User == c.NKey }); i >= 0 {
@@ -144,10 +159,11 @@ func formatTraffic(msgs, bytes int64) string {
 }
 
 type connKickOptions struct {
-	user   string
-	server string
-	cid    uint64
-	dryRun bool
+	user    string
+	account bus.AppAccount
+	server  string
+	cid     uint64
+	dryRun  bool
 }
 
 func connKickCommand(a *cmdutil.App) *cli.Command {
@@ -155,11 +171,17 @@ func connKickCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "kick", ArgsUsage: "USER", Usage: "close a user's connections; their clients reconnect",
 		Description: "Disconnects a user's clients. The user keeps their access, so the clients can reconnect immediately.\n\n" +
-			"To remove access as well as disconnect, use `unibusctl user suspend`, `unibusctl user revoke` or\n" +
-			"`unibusctl room remove`.\n\n" +
+			"With --account, only the connections to that account are closed. Its owners may do that too.\n\n" +
+			"To remove access as well as disconnect, use `unibusctl account revoke`. Admins can also use\n" +
+			"`unibusctl user suspend`, `unibusctl user revoke` or `unibusctl room remove`.\n\n" +
 			"   unibusctl conn kick alice --yes\n" +
+			"   unibusctl conn kick shop-mailer --account shop --yes\n" +
 			"   unibusctl conn kick alice --server n1 --cid 77 --yes",
 		Flags: []cli.Flag{
+			&cli.StringFlag{
+				Name: "account", Usage: "close only connections to the application account `ACCOUNT`",
+				Action: cmdutil.ParseInto(&o.account, bus.ParseAppAccount),
+			},
 			&cli.StringFlag{Name: "server", Usage: "close only connections to `NODE`", Destination: &o.server},
 			&cli.Uint64Flag{Name: "cid", Usage: "close only the connection with this ID `NUMBER`; requires --server", Destination: &o.cid},
 			term.DryRunFlag(&o.dryRun),
@@ -178,10 +200,20 @@ func connKickCommand(a *cmdutil.App) *cli.Command {
 }
 
 // runConnKick asks for confirmation, and then closes a user's connections. With --dry-run, it only lists them.
-func runConnKick(ctx context.Context, a *cmdutil.App, o connKickOptions) error {
+func runConnKick(ctx context.Context, a *cmdutil.App, o connKickOptions) (err error) {
+	if o.account == "" {
+		if o.account, err = defaultKickAccount(ctx, a, o.user); err != nil {
+			return err
+		}
+	}
+	whose := o.user
+	if o.account != "" {
+		whose += " in account " + string(o.account)
+	}
+
 	if o.dryRun {
 		list, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.ConnectionList, error) {
-			return b.Connections(ctx, bus.ConnectionQuery{User: o.user, Server: o.server})
+			return b.Connections(ctx, bus.ConnectionQuery{User: o.user, Account: o.account, Server: o.server})
 		})
 		if err != nil {
 			return err
@@ -194,21 +226,47 @@ func runConnKick(ctx context.Context, a *cmdutil.App, o connKickOptions) error {
 			}
 		}
 
-		plan := fmt.Sprintf("close %s of %s", wording.Pluralize(len(details), "connection"), o.user)
+		plan := fmt.Sprintf("close %s of %s", wording.Pluralize(len(details), "connection"), whose)
 		if err := a.PrintPlan(plan, details...); err != nil {
 			return err
 		}
 		return checkAllServersResponded(list)
 	}
 
-	if err := a.Confirm(fmt.Sprintf("close the connections of %s?", o.user)); err != nil {
+	if err := a.Confirm(fmt.Sprintf("close the connections of %s?", whose)); err != nil {
 		return err
 	}
 	return a.ApplyChange(ctx,
 		func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
-			return b.Kick(ctx, o.user, o.server, o.cid)
+			if o.account == "" {
+				return b.Kick(ctx, o.user, o.server, o.cid)
+			}
+			api, isAPI := b.(*client.Client)
+			if !isAPI {
+				return bus.Change{}, clierr.Usagef("--account doesn't work with --direct")
+			}
+			return api.KickInAccount(ctx, o.account, o.user, o.server, o.cid)
 		},
 		func(context.Context, cmdutil.Backend) {}) // nothing to do after the change
+}
+
+// defaultKickAccount returns the account that an owner means if they name none. It returns "" for anybody else.
+func defaultKickAccount(ctx context.Context, a *cmdutil.App, user string) (bus.AppAccount, error) {
+	if a.Settings.Direct {
+		return "", nil
+	}
+
+	me, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.UserDetail, error) { return b.Me(ctx) })
+	switch {
+	case err != nil, me.Role == bus.Admin, len(me.OwnedAccounts) == 0:
+		return "", err
+	case len(me.OwnedAccounts) > 1:
+		return "", &clierr.UsageError{
+			Problem: "you own several accounts, so choose one with --account",
+			Next:    bus.Command("unibusctl conn kick %s --account %s", user, me.OwnedAccounts[0]),
+		}
+	}
+	return me.OwnedAccounts[0], nil
 }
 
 func showConnections(a *cmdutil.App, list []bus.ConnectionInfo) error {

@@ -57,6 +57,7 @@ func runConnBusiest(ctx context.Context, a *cmdutil.App, q bus.ConnectionQuery) 
 	if err := printBusiest(a, ranked, lastList); err != nil {
 		return err
 	}
+	notePartial(a, lastList.IsPartial)
 	return checkAllServersResponded(lastList)
 }
 

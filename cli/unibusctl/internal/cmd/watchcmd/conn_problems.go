@@ -3,6 +3,7 @@ package watchcmd
 import (
 	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -17,10 +18,12 @@ import (
 func connProblemsCommand(a *cmdutil.App) *cli.Command {
 	var q bus.ConnectionEventQuery
 	return &cli.Command{
-		Name: "problems", Usage: "show rejected logins and dropped connections, with fixes",
-		Description: "Use this to find out why a client can't connect, keeps disconnecting or gets no replies. Events are listed\n" +
-			"newest first, and include logins with an unknown key or token. The nodes keep them in memory for up to a week.\n\n" +
-			"For publish and subscribe permission violations, use `unibusctl logs`.\n\n" +
+		Name: "problems", Usage: "show rejected logins, denied subjects and dropped connections",
+		Description: "Use this to find out why a client can't connect, keeps disconnecting, gets no replies, or is denied a subject.\n" +
+			"Events are listed newest first, each with a fix. The nodes keep them in memory for up to a week.\n\n" +
+			scopeHelp +
+			"Only admins and auditors see logins with an unknown key or token. A denied subject can contain a bucket's key,\n" +
+			"so even they need full or read-only access to the account to see it.\n\n" +
 			"   unibusctl conn problems\n" +
 			"   unibusctl conn problems --account shop --since 10m",
 		Flags: []cli.Flag{
@@ -41,7 +44,7 @@ func connProblemsCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// runConnProblems prints the rejected logins and dropped connections that match q.
+// runConnProblems prints the connection events that match q.
 func runConnProblems(ctx context.Context, a *cmdutil.App, q bus.ConnectionEventQuery) error {
 	if a.Settings.Direct {
 		return &clierr.UsageError{
@@ -99,5 +102,16 @@ func showConnectionProblems(a *cmdutil.App, list bus.ConnectionEventList, since 
 	case list.Total > len(events):
 		a.Infof("%d more events are not shown: filter with --user or --account", list.Total-len(events))
 	}
+
+	hasViolations := slices.ContainsFunc(list.Events, func(e bus.ConnectionEvent) bool { return e.Kind == bus.Violation })
+	if gap := cmdutil.DescribeViolationGap(list.ViolationCoverage); gap != "" {
+		a.Infof("Permission violations are %s.", gap)
+	} else if !hasViolations && list.Total == len(list.Events) {
+		if list.ViolationCoverage.Since.After(since) {
+			since = list.ViolationCoverage.Since
+		}
+		a.Infof("no permission violations since %s", wording.FormatTime(&since))
+	}
+	notePartial(a, list.IsPartial)
 	return nil
 }

@@ -39,7 +39,20 @@ func printConsumerDetail(a *cmdutil.App, t consumerTarget, c *streamclient.Consu
 		return a.Print(consumerDetail{t.account, c}, nil)
 	}
 
-	err := a.PrintFields(consumerFields(t, c))
+	// The rows of a piped table are stable, so there the extra fields go to stderr.
+	fields := consumerFields(t, c)
+	extra := [][2]string{
+		{"Stream subjects", cmp.Or(strings.Join(c.StreamSubjects, " "), "(copied from other streams)")},
+		{"Waiting pulls", fmt.Sprint(c.WaitingPulls)},
+	}
+	if a.IsPretty() {
+		fields, extra = append(fields, extra...), nil
+	}
+	err := a.PrintFields(append(fields, messageFields(c.Message)...))
+	for _, field := range extra {
+		a.Infof("%s: %s", field[0], wording.OneLine(field[1]))
+	}
+
 	if c.IsAhead {
 		a.WarnAlways("this consumer is ahead of its stream, and will miss all new messages up to sequence %d. Unless that is "+
 			"intended, recreate it with a start sequence no higher than %d.", c.Position, c.LastSeq+1)
@@ -65,8 +78,7 @@ func printConsumerDetail(a *cmdutil.App, t consumerTarget, c *streamclient.Consu
 	return err
 }
 
-// consumerFields returns the labels and values that `consumer show` prints for a consumer and, if there is one, its
-// message.
+// consumerFields returns the labels and values that `consumer show` prints for a consumer.
 func consumerFields(t consumerTarget, c *streamclient.Consumer) [][2]string {
 	acks := c.AckPolicy
 	if c.AckWaitSeconds > 0 {
@@ -77,24 +89,24 @@ func consumerFields(t consumerTarget, c *streamclient.Consumer) [][2]string {
 		unacked += fmt.Sprintf(" (limit %d)", c.MaxUnacked)
 	}
 
-	fields := [][2]string{
+	return [][2]string{
 		{"Consumer", c.Name},
 		{"Stream", t.fullStreamName()},
-		{"Subjects", cmp.Or(strings.Join(c.StreamSubjects, " "), "(copied from other streams)")},
 		{"Filter", strings.Join(c.Filters, " ")},
 		{"Acks", acks},
 		{"Position", fmt.Sprintf("%d (the stream ends at %d)", c.Position, c.LastSeq)},
 		{"Pending", fmt.Sprint(c.Pending)},
 		{"Unacked", unacked},
 		{"Redelivered", fmt.Sprint(c.Redelivered)},
-		{"Waiting pulls", fmt.Sprint(c.WaitingPulls)},
 	}
+}
 
-	m := c.Message
+// messageFields returns the labels and values that `consumer show` prints for m, which may be nil.
+func messageFields(m *streamclient.Message) [][2]string {
 	if m == nil {
-		return fields
+		return nil
 	}
-	fields = append(fields, [2]string{"Message", fmt.Sprint(m.Seq)}, [2]string{"Subject", m.Subject}, [2]string{"Stored", wording.FormatTime(&m.Time)})
+	fields := [][2]string{{"Message", fmt.Sprint(m.Seq)}, {"Subject", m.Subject}, {"Stored", wording.FormatTime(&m.Time)}}
 	for _, name := range slices.Sorted(maps.Keys(m.Header)) {
 		fields = append(fields, [2]string{"Header", name + ": " + strings.Join(m.Header[name], ", ")})
 	}

@@ -128,8 +128,8 @@ func consumerRow(a *cmdutil.App, c bus.AppConsumerInfo) table.Row {
 	return table.Row{wording.OneLine(c.Name), c.Condition, c.Pending, c.Unacked, c.Redelivered, delivered}
 }
 
-// printAppStream prints the output of `stream show`: a stream's details, its consumers, and advice.
-func printAppStream(a *cmdutil.App, detail streamDetail) error {
+// printAppStream prints the output of `stream show`: a stream's details, its consumers, and advice for the user me.
+func printAppStream(a *cmdutil.App, detail streamDetail, me bus.UserDetail) error {
 	defer noteCoverage(a, detail.AppCoverage)
 	if a.JSON {
 		return a.Print(detail, nil)
@@ -151,7 +151,7 @@ func printAppStream(a *cmdutil.App, detail streamDetail) error {
 	}
 	noteOmitted(a, len(detail.Consumers), detail.Total)
 
-	for _, advice := range streamAdvice(detail) {
+	for _, advice := range streamAdvice(detail, me) {
 		a.Infof("%s", advice)
 	}
 	return err
@@ -219,10 +219,8 @@ func scaleUpAdvice(natsContext, streamName, retention string) []string {
 }
 
 // streamAdvice says what to do about the stream's faults and its worst consumer, and how to read its messages.
-func streamAdvice(detail streamDetail) (lines []string) {
+func streamAdvice(detail streamDetail, me bus.UserDetail) (lines []string) {
 	s := detail.Stream
-	natsContext := "unibus-" + string(s.Account)
-	isAtLimit := slices.Contains(s.Faults, bus.AppFull) || slices.Contains(s.Faults, bus.AppNearlyFull)
 	for _, fault := range s.Faults {
 		if advice := streamFaultAdvice(fault, s); advice != "" && !slices.Contains(lines, advice) {
 			lines = append(lines, advice)
@@ -233,39 +231,18 @@ func streamAdvice(detail streamDetail) (lines []string) {
 	if len(detail.Consumers) > 0 && detail.Consumers[0].Condition.NeedsAttention() {
 		worst := detail.Consumers[0]
 		lines = append(lines, "Consumer "+bus.ShellQuote(worst.Name)+" "+consumerAdvice(worst))
-		if worst.Unacked > 0 && worst.Condition != bus.AppUnavailable {
+		_, isGranted := cmdutil.FindGrant(me.Grants, s.Account)
+		if mayInspect := isGranted || me.Role == bus.Admin; mayInspect && worst.Unacked > 0 && worst.Condition != bus.AppUnavailable {
 			lines = append(lines, "To see the message that it is waiting on: "+consumerCommandLine("show", streamFullName(s), worst.Name))
 		}
 	}
 	if s.StalledConsumers > 0 || s.LosingConsumers > 0 || s.RepeatingConsumers > 0 {
 		lines = append(lines, "If that is intended, you can silence this warning in the consumer's metadata. See: unibusctl help watching")
 	}
-	lines = append(lines, describeConsumerIntents(detail)...)
-
-	lines = append(lines,
-		"If you have access to the account, the web UI shows its messages. To use the nats CLI instead, first run: "+
-			bus.Command("unibusctl account context %s", s.Account),
-		"Then: "+bus.Command("nats --context %s %s", natsContext, bus.ShellLiteral(natsReadCommand(s))))
-
-	// These come last, because they also need the nats context.
-	if isAtLimit {
-		lines = append(lines, "To raise its limit: "+bus.Command("nats --context %s stream edit %s -- %s", natsContext, nearestLimitFlag(s), s.Name))
+	if slices.Contains(s.Faults, bus.AppOverloaded) && me.Role == bus.Admin {
+		lines = append(lines, "To see when messages were dropped: unibusctl logs")
 	}
-	if slices.Contains(s.Faults, bus.AppOverloaded) && s.Replicas == 1 && !s.Memory {
-		lines = append(lines, scaleUpAdvice(natsContext, s.Name, s.Retention)...)
-	}
-	return lines
-}
-
-// natsReadCommand returns the arguments of the nats CLI command that reads this kind of stream.
-func natsReadCommand(s bus.AppStreamInfo) string {
-	if bucket, isBucket := strings.CutPrefix(s.Name, "KV_"); isBucket {
-		return bus.Command("kv ls -- %s", bucket)
-	}
-	if s.Retention != "limits" { // stream view fails on a work queue without allow_direct, and may create a consumer
-		return bus.Command("stream get -- %s %s", s.Name, fmt.Sprint(max(s.FirstSeq, 1)))
-	}
-	return bus.Command("stream view -- %s", s.Name)
+	return slices.Concat(lines, describeConsumerIntents(detail), natsCommandAdvice(s, me))
 }
 
 // nearestLimitFlag returns the `nats stream edit` flag for the limit that the stream is closest to: messages or bytes.
@@ -395,10 +372,10 @@ func noteAttention(a *cmdutil.App, attention *bus.Attention) {
 	}
 }
 
-// noteViolationLogs tells admins and auditors of a cluster with application accounts where to find permission
-// violations. status can't list those, because only the servers' logs have them.
-func noteViolationLogs(a *cmdutil.App, clusterReport *bus.Cluster, attention *bus.Attention) {
-	if hasAccounts := attention != nil && !attention.MeasuredAt.IsZero(); hasAccounts && clusterReport != nil {
-		a.Infof("To see applications' permission violations: unibusctl logs")
+// noteViolations tells the users of a cluster with application accounts where to find permission violations. status
+// doesn't list those, because a denial is often just what was intended.
+func noteViolations(a *cmdutil.App, attention *bus.Attention) {
+	if hasAccounts := attention != nil && !attention.MeasuredAt.IsZero(); hasAccounts {
+		a.Infof("To see applications' permission violations: unibusctl conn problems")
 	}
 }

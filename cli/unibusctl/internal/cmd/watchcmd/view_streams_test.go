@@ -3,6 +3,7 @@ package watchcmd
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -34,7 +35,9 @@ func streamScreens() map[string]func(a *cmdutil.App) error {
 		"stream list, a dead node": func(a *cmdutil.App) error {
 			return printAppStreams(a, bus.AppStreamList{Streams: []bus.AppStreamInfo{odd}, Total: 1, Missing: []string{"n3"}})
 		},
-		"stream show":               func(a *cmdutil.App) error { return printAppStream(a, streamDetail{orders, consumers}) },
+		"stream show": func(a *cmdutil.App) error {
+			return printAppStream(a, streamDetail{orders, consumers}, granted(bus.AccountRights{Mode: bus.AccountFull}))
+		},
 		"consumer list of accounts": func(a *cmdutil.App) error { return printAppConsumers(a, consumers) },
 		"status, needs attention": func(a *cmdutil.App) error {
 			health, clusterReport := cmdtest.Cluster(0)
@@ -76,6 +79,32 @@ func TestFetchPages(t *testing.T) {
 		})
 		if err != nil || len(got) != tt.want || requests != tt.requests || !slices.IsSorted(got) {
 			t.Errorf("%+v: %d entries in %d requests: %v", tt, len(got), requests, err)
+		}
+	}
+}
+
+// granted returns a member with these permissions in account shop.
+func granted(rights bus.AccountRights) bus.UserDetail {
+	return bus.UserDetail{Grants: []bus.GrantInfo{{Account: "shop", AccountRights: rights}}}
+}
+
+func TestStreamShowSuggestsOnlyAllowedCommands(t *testing.T) {
+	full := bus.AppStreamInfo{Account: "shop", Name: "ORDERS", Retention: "limits", Faults: []bus.AppCondition{bus.AppFull}}
+	readOnly := bus.AccountRights{Mode: bus.AccountPatterns, Presets: []bus.Preset{bus.ReadAllStreams}}
+	for name, tt := range map[string]struct {
+		me   bus.UserDetail
+		want []string
+	}{
+		"full access": {granted(bus.AccountRights{Mode: bus.AccountFull}), []string{"stream view", "stream edit"}},
+		"read-only":   {granted(readOnly), []string{"stream get"}},
+		"auditor":     {bus.UserDetail{Role: bus.Auditor}, nil},
+		"admin":       {bus.UserDetail{Role: bus.Admin}, []string{"account grant", "stream view", "stream edit"}},
+	} {
+		advice := strings.Join(natsCommandAdvice(full, tt.me), "\n")
+		for _, command := range []string{"account grant", "stream view", "stream get", "stream edit"} {
+			if strings.Contains(advice, command) != slices.Contains(tt.want, command) {
+				t.Errorf("%s: want only %q, got:\n%s", name, tt.want, advice)
+			}
 		}
 	}
 }
