@@ -133,6 +133,7 @@ var Table = slices.Concat(
 	startControls,
 	auditorControls,
 	diagnosisControls,
+	viewerControls,
 	webUIControls,
 	patternControls,
 	extendedRightsControls,
