@@ -22,6 +22,11 @@ type accessComparison struct {
 
 	// ChangesLaterFrom is set if the change also alters the permissions that follow a temporary grant.
 	ChangesLaterFrom *time.Time `json:"changes_later_from,omitempty"`
+
+	// EndsEarlierAt is set if the change makes all of the user's access end sooner than it would have.
+	EndsEarlierAt *time.Time `json:"ends_earlier_at,omitempty"`
+
+	Warnings []string `json:"warnings"` // about permissions that the change adds
 }
 
 // previewGrant returns what grantAccount would do with the same request. It changes nothing.
@@ -33,7 +38,11 @@ func previewGrant(ctx context.Context, s *server, in grantRequest) (any, error) 
 	if err != nil {
 		return nil, err
 	}
-	return compareAccess(s.API.PreviewGrant(ctx, in.Account, in.User, change))
+	comparison, err := compareAccess(s.API.PreviewGrant(ctx, in.Account, in.User, change))
+	if err == nil && change.Rights != nil {
+		comparison.Warnings = append(comparison.Warnings, s.checkPresetTargets(ctx, *change.Rights, in.Account)...)
+	}
+	return comparison, err
 }
 
 // previewMember returns what adding a member to a room, or changing their role, would do. It changes nothing.
@@ -52,10 +61,44 @@ func compareAccess(preview bus.AccessPreview, err error) (accessComparison, erro
 		return accessComparison{}, err
 	}
 
+	before, after := describePeriods(preview.Before), describePeriods(preview.After)
 	return accessComparison{
-		Before: describePeriods(preview.Before), After: describePeriods(preview.After),
-		ChangesLaterFrom: firstChangedLaterPeriod(preview),
+		Before: before, After: after, Warnings: newWarnings(before, after),
+		ChangesLaterFrom: firstChangedLaterPeriod(preview), EndsEarlierAt: earlierEnd(preview),
 	}, nil
+}
+
+// earlierEnd returns when the user's access ends after the change, or nil unless that is sooner than before.
+func earlierEnd(preview bus.AccessPreview) *time.Time {
+	if len(preview.Before) == 0 || len(preview.After) == 0 {
+		return nil
+	}
+
+	oldEnd, newEnd := preview.Before[len(preview.Before)-1].ExpiresAt, preview.After[len(preview.After)-1].ExpiresAt
+	if newEnd == nil || (oldEnd != nil && !newEnd.Before(*oldEnd)) {
+		return nil
+	}
+	return newEnd
+}
+
+// newWarnings returns the warnings about the permissions in after that don't already apply to those in before.
+func newWarnings(before, after []periodView) []string {
+	warningsOf := func(periods []periodView) (warnings []string) {
+		for _, period := range periods {
+			if period.Described != nil {
+				warnings = append(warnings, period.Described.Warnings...)
+			}
+		}
+		return warnings
+	}
+
+	known, added := warningsOf(before), []string{}
+	for _, warning := range warningsOf(after) {
+		if !slices.Contains(known, warning) && !slices.Contains(added, warning) {
+			added = append(added, warning)
+		}
+	}
+	return added
 }
 
 // firstChangedLaterPeriod returns the start of the first future period that keeps its start but gets other account

@@ -28,6 +28,8 @@ type accessReview struct {
 	// Until says when a user's access ends, or by when an invite must be used. It is keyed by the holder's name, and
 	// lacks those who have no time limit.
 	Until map[string]timeLimit `json:"until"`
+
+	OffersAccess bool `json:"offers_access"` // an admin would get more definite answers with a grant of their own
 }
 
 type timeLimit struct {
@@ -88,6 +90,7 @@ func reviewAccess(ctx context.Context, s *server, in reviewRequest) (any, error)
 
 	review := accessReview{Review: inquiry.Review(records), Warnings: reviewWarnings(inquiry, list.Missing), Invitees: map[string]string{}}
 	review.Until = accessEnds(inquiry, users, records.Grants)
+	review.OffersAccess = me.Role == bus.Admin && inquiry.Problem != nil && !hasGrant(me, in.Account)
 	for _, invite := range records.Invites {
 		if isInviteOpen(invite, records.Now) {
 			review.Invitees[invite.ID] = inviteeName(invite)

@@ -58,6 +58,8 @@ func newAttentionItem(item bus.AttentionItem) attentionItem {
 		page = "rooms/" + string(item.Room)
 	case item.Kind == bus.AttentionExpiring: // an expiry without a user or room is that of an invite; this page lists invites
 		page = "fleets"
+	case item.Stream != "" && item.Consumer != "" && item.Kind != bus.AttentionConsumerVanished:
+		page += "/" + url.PathEscape(item.Stream) + "/consumers/" + url.PathEscape(item.Consumer)
 	case item.Stream != "":
 		page += "/" + url.PathEscape(item.Stream)
 	case item.Account == "":

@@ -133,6 +133,7 @@ func (s *server) loadStreamPage(ctx context.Context, account bus.AppAccount, nam
 // consumerPage is one page of the consumers of a stream or an account, the worst first.
 type consumerPage struct {
 	Consumers []bus.AppConsumerInfo `json:"consumers"`
+	Chosen    *bus.AppConsumerInfo  `json:"chosen,omitempty"` // the requested one, if it exists but isn't on this page
 	Offset    int                   `json:"offset"`
 	Total     int                   `json:"total"` // of those that match
 
@@ -149,6 +150,7 @@ type consumerListRequest struct {
 	Stream   string         `json:"stream"`
 	Text     string         `json:"text"` // part of the name
 	Offset   int            `json:"offset"`
+	Chosen   string         `json:"chosen"`   // the name of the consumer whose details the page shows
 	Order    *sortOrder     `json:"order"`    // nil: the worst first
 	Revision string         `json:"revision"` // of the account statistics that the page shows
 }
@@ -162,6 +164,10 @@ func listConsumers(ctx context.Context, s *server, in consumerListRequest) (any,
 
 	for attempt := 1; ; attempt++ {
 		page, err := s.loadConsumerPage(ctx, in)
+		if err != nil {
+			return page, err
+		}
+		page.Chosen, err = s.loadChosenConsumer(ctx, in, page.Consumers)
 		if err != nil || page.revision == in.Revision {
 			return page, err
 		}
@@ -189,6 +195,20 @@ func (s *server) loadConsumerPage(ctx context.Context, in consumerListRequest) (
 
 	consumers := append([]bus.AppConsumerInfo{}, list.Consumers...) // encodes as [] instead of null
 	return consumerPage{Consumers: consumers, Offset: q.Offset, Total: list.Total, revision: list.Revision}, err
+}
+
+// loadChosenConsumer returns the consumer in.Chosen. It returns nil if there is none, or if listed already contains it.
+func (s *server) loadChosenConsumer(ctx context.Context, in consumerListRequest, listed []bus.AppConsumerInfo) (*bus.AppConsumerInfo, error) {
+	isChosen := func(c bus.AppConsumerInfo) bool { return c.Name == in.Chosen }
+	if in.Chosen == "" || slices.ContainsFunc(listed, isChosen) {
+		return nil, nil
+	}
+
+	similar, _, err := s.loadAllConsumers(ctx, bus.AppFiguresQuery{Account: in.Account, Stream: in.Stream, Name: in.Chosen})
+	if i := slices.IndexFunc(similar, isChosen); i >= 0 {
+		return &similar[i], nil
+	}
+	return nil, err
 }
 
 // clampOffset returns offset, or the start of the last page if it is beyond that.

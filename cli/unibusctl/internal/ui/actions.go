@@ -102,6 +102,7 @@ var actions = map[string]action{
 	"consumers":  newAction(listConsumers),
 	"messages":   readStream(readStreamMessages),
 	"subjects":   readStream(readStreamSubjects),
+	"payload":    readStream(readWholePayload),
 	"unacked":    readStream(readUnackedMessage),
 	"skip":       readStream(skipMessage),
 
@@ -119,6 +120,7 @@ var actions = map[string]action{
 	"preview-user":     newAction(previewUserEdit),
 	"edit-user":        accessChangeWithNotes(editUser),
 	"invite":           newAction(createInvite),
+	"grant-me":         accessChange(grantOwnReadAccess),
 	"who-can":          newAction(reviewAccess),
 }
 

@@ -130,11 +130,8 @@ func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time
 		view.addLoginFailure(nodeVerdicts)
 	}
 	switch {
-	case local: // in a local cluster, one command starts whatever is down
-		for i := range view.Problems {
-			view.Problems[i].RunOn = ""
-			view.Problems[i].Commands = []string{"unibusctl local up"}
-		}
+	case local:
+		view.suggestLocalCommands(downCount > 0 || verdict.State == nodes.NoLogins)
 	case verdict.State == nodes.NoAnswer:
 		view.setUnreachable(nodeVerdicts)
 	}
@@ -143,6 +140,20 @@ func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time
 	view.Problems = append(view.Problems, warnings...)
 	view.setMetrics(nodeVerdicts, now)
 	return view
+}
+
+// suggestLocalCommands replaces the commands for the nodes' failures with those for a local cluster. There, one command
+// starts whatever has stopped. It does nothing for a node that runs but isn't ready.
+func (v *clusterView) suggestLocalCommands(hasStoppedProcess bool) {
+	command := "unibusctl local up"
+	if !hasStoppedProcess {
+		command = nodes.StatusCommand
+	}
+
+	for i := range v.Problems {
+		v.Problems[i].RunOn = ""
+		v.Problems[i].Commands = []string{command}
+	}
 }
 
 // addNodes adds each node's status. A node's first problem is shown as its failure, unless it is only a warning. All other
@@ -339,7 +350,8 @@ func describeFailure(n nodes.NodeVerdict, p nodes.Problem) problem {
 	case p.Kind == nodes.ProblemSilent: // the node doesn't answer this host
 		generic.Impact = "The other nodes can still reach it."
 	case p.Kind == nodes.ProblemNotReady && p.Next == "":
-		return problemWithFix(n.Name+" is not ready", wording.Printable(p.What), "journalctl -u unibus-membership -n 50")
+		impact := "This is normal for a few seconds after a node starts. It reports: " + wording.Printable(p.What)
+		return problemWithFix(n.Name+" is not ready", impact, "journalctl -u unibus-membership -n 50")
 	case p.Kind == nodes.ProblemFault && n.State == nodes.Serving: // a fault normally takes a node out of service
 		generic.Impact = "The node stays in service, because the cluster can't run without it."
 	case p.Kind == nodes.ProblemFault:

@@ -80,6 +80,10 @@ func TestBuildClusterView(t *testing.T) {
 			health: []nodes.Health{healthy("n1"), dead("n2"), healthy("n3")}, local: true,
 			say: "n2 is down. The cluster is still available.", is: "ok down ok", next: "unibusctl local up",
 		},
+		"starting on this machine": {
+			health: []nodes.Health{healthy("n1"), notReady("n2", "no lease: the stream has not answered yet"), healthy("n3")}, local: true,
+			say: "n2 is not ready. The cluster is still available.", is: "ok sick ok", next: nodes.StatusCommand,
+		},
 		"no auth service": {
 			health: []nodes.Health{noLogins("n1"), noLogins("n2"), noLogins("n3")},
 			say:    "Nobody can connect.", is: "ok ok ok", on: "n1 and n2 and n3", next: "systemctl status unibus-authcallout",

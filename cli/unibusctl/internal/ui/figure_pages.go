@@ -43,6 +43,14 @@ func loadEachPage[T any](q bus.AppFiguresQuery, load pageLoader[T]) (all []T, re
 	}
 }
 
+// loadAllConsumers returns all consumers that match q, and the revision of their statistics.
+func (s *server) loadAllConsumers(ctx context.Context, q bus.AppFiguresQuery) ([]bus.AppConsumerInfo, string, error) {
+	return loadAllPages(q, func(q bus.AppFiguresQuery) ([]bus.AppConsumerInfo, int, string, error) {
+		list, err := s.API.AppConsumers(ctx, q)
+		return list.Consumers, list.Total, list.Revision, err
+	})
+}
+
 // sortOrder is the column by which the user has sorted a table.
 type sortOrder struct {
 	Column     string `json:"column"` // its title
@@ -52,10 +60,7 @@ type sortOrder struct {
 // loadSortedConsumers returns one page of the consumers that match q, in the given order. The API can't sort that way,
 // so all matching consumers have to be read.
 func (s *server) loadSortedConsumers(ctx context.Context, q bus.AppFiguresQuery, order sortOrder) (consumerPage, error) {
-	all, revision, err := loadAllPages(q, func(q bus.AppFiguresQuery) ([]bus.AppConsumerInfo, int, string, error) {
-		list, err := s.API.AppConsumers(ctx, q)
-		return list.Consumers, list.Total, list.Revision, err
-	})
+	all, revision, err := s.loadAllConsumers(ctx, q)
 	if err != nil {
 		return consumerPage{}, err
 	}

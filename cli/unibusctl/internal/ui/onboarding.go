@@ -45,7 +45,7 @@ func onboardService(ctx context.Context, s *server, in onboardRequest) (service 
 	if err != nil {
 		return service, err
 	}
-	token := bus.NewLoginToken{Account: in.Account, TTL: time.Duration(in.Hours) * time.Hour, Permanent: in.Permanent}
+	token := bus.NewLoginToken{Account: in.Account, Name: "onboarding", TTL: time.Duration(in.Hours) * time.Hour, Permanent: in.Permanent}
 	if err := token.Validate(); err != nil {
 		return service, err
 	}

@@ -3,9 +3,11 @@ package ui
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/access/grantcheck"
 )
 
 // readOnlyMode is the mode of a permissionsForm that stands for bus.ReadOnlyRights.
@@ -96,11 +98,12 @@ func (f *permissionsForm) parse() (permissions bus.AccountRights, err error) {
 // permissionsRequest holds permissions that are chosen but not yet granted.
 type permissionsRequest struct {
 	User        string           `json:"user"`
+	Accounts    []bus.AppAccount `json:"accounts"` // in which they would apply
 	Permissions *permissionsForm `json:"permissions"`
 }
 
-// previewPermissions describes what the permissions form would allow a new user. It doesn't contact the cluster.
-func previewPermissions(_ context.Context, _ *server, in permissionsRequest) (any, error) {
+// previewPermissions describes what the permissions form would allow a new user.
+func previewPermissions(ctx context.Context, s *server, in permissionsRequest) (any, error) {
 	permissions, err := in.Permissions.parse()
 	if err != nil {
 		return nil, err
@@ -123,7 +126,31 @@ func previewPermissions(_ context.Context, _ *server, in permissionsRequest) (an
 			permissions.Inbox = inboxInForm
 		}
 	}
-	return describePermissions(permissions), nil
+
+	view := describePermissions(permissions)
+	view.Warnings = append(view.Warnings, s.checkPresetTargets(ctx, permissions, in.Accounts...)...)
+	return view, nil
+}
+
+// checkPresetTargets returns warnings about the presets that don't fit the streams of the accounts.
+func (s *server) checkPresetTargets(ctx context.Context, permissions bus.AccountRights, accounts ...bus.AppAccount) (warnings []string) {
+	if len(permissions.Presets) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	for _, name := range accounts {
+		list, err := s.API.AppAccounts(ctx, bus.AppAccountQuery{Account: name})
+		if err != nil {
+			warnings = append(warnings, fmt.Sprintf("couldn't compare the presets with the streams of account %s", name))
+		}
+		for _, account := range list.Accounts {
+			hasAllStreams := len(list.Missing) == 0 && len(account.Streams) == account.Usage.Streams
+			warnings = append(warnings, grantcheck.TargetWarnings(permissions, account, hasAllStreams)...)
+		}
+	}
+	return warnings
 }
 
 // editedGrant is the result of editPermissions.

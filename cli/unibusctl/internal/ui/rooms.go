@@ -16,7 +16,6 @@ import (
 	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
-	"unibus.internal/internal/wording"
 )
 
 const (
@@ -53,9 +52,10 @@ type message struct {
 	Mine       bool      `json:"mine"`
 	Topic      string    `json:"topic"`
 	Text       string    `json:"text"`
-	Size       int       `json:"size"`           // bytes of the whole message
-	Complete   bool      `json:"whole"`          // Text is the whole message
-	Late       bool      `json:"late,omitempty"` // it was stored while this process had no connection
+	Exact      string    `json:"exact,omitempty"` // see displayText
+	Size       int       `json:"size"`            // bytes of the whole message
+	Complete   bool      `json:"whole"`           // Text is the whole message
+	Late       bool      `json:"late,omitempty"`  // it was stored while this process had no connection
 
 	Alerts []alertGroup `json:"alerts,omitempty"` // alerts that the message reports
 	Order  string       `json:"order,omitempty"`  // see protocol.OrderHeader
@@ -363,9 +363,9 @@ func (rm *roomManager) handleMessage(r *room, m client.Message) {
 	shown.Late = m.Seq > 0 && (rm.status == client.Disconnected || m.Time.Before(rm.statusChangedAt)) // it was stored while this process was disconnected
 
 	r.recent = append(r.recent, shown)
-	r.recentBytes += len(shown.Text)
+	r.recentBytes += len(shown.Text) + len(shown.Exact)
 	for r.isCacheOverfull() {
-		r.recentBytes -= len(r.recent[0].Text)
+		r.recentBytes -= len(r.recent[0].Text) + len(r.recent[0].Exact)
 		r.recent[0] = message{} // frees the text, because the array outlives the slice
 		r.recent = r.recent[1:]
 	}
@@ -405,7 +405,7 @@ func (rm *roomManager) handleDeleted(r *room, seq uint64) {
 	// newest.
 	for i, m := range r.recent {
 		if m.Seq == seq {
-			r.recentBytes -= len(m.Text)
+			r.recentBytes -= len(m.Text) + len(m.Exact)
 			r.recent[i].Text = ""
 			r.recent[i].Alerts = nil
 			r.recent[i].headers = nil
@@ -439,7 +439,7 @@ func (rm *roomManager) convertMessage(m client.Message) message {
 		text = []byte(strings.ToValidUTF8(string(text), ""))
 	}
 	if utf8.Valid(text) {
-		converted.Text = wording.Printable(string(text))
+		converted.Text, converted.Exact = displayText(string(text))
 	} else {
 		converted.Complete = false // binary data isn't shown
 	}

@@ -14,7 +14,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/streamclient"
-	"unibus.internal/internal/wording"
 )
 
 const (
@@ -43,7 +42,8 @@ type storedMessage struct {
 	At       time.Time   `json:"at"`
 	Subject  string      `json:"subject"`
 	Text     string      `json:"text"`
-	Dump     string      `json:"dump,omitempty"` // the beginning of a binary payload, in hexadecimal
+	Exact    string      `json:"exact,omitempty"` // see displayText
+	Dump     string      `json:"dump,omitempty"`  // the beginning of a binary payload, in hexadecimal
 	Size     int         `json:"size"`
 	Complete bool        `json:"whole"`
 	Headers  [][2]string `json:"headers"`
@@ -54,7 +54,7 @@ type storedMessage struct {
 func newStoredMessage(seq uint64, at time.Time, subject string, header nats.Header, data []byte) *storedMessage {
 	m := &storedMessage{Seq: seq, At: at, Subject: subject, Size: len(data), Headers: append([][2]string{}, listHeaders(header)...)}
 	if text, isText := truncateText(data); isText {
-		m.Text = wording.Printable(text)
+		m.Text, m.Exact = displayText(text)
 		m.Complete = len(text) == len(data)
 	} else {
 		m.Dump = hex.Dump(data[:min(len(data), maxDumpBytes)])

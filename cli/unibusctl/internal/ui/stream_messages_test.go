@@ -1,6 +1,7 @@
 package ui
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"math/rand/v2"
@@ -100,6 +101,15 @@ func TestPayloadsAreBoundedText(t *testing.T) {
 		m := newStoredMessage(1, time.Time{}, "s", nil, []byte(c.data))
 		if m.Text != c.text || (m.Dump != "") != c.isDump || m.Complete != c.whole || len(m.Dump) > 8*maxDumpBytes {
 			t.Errorf("%s: %d bytes of text, %d of a dump, whole: %t", name, len(m.Text), len(m.Dump), m.Complete)
+		}
+	}
+}
+
+func TestChangedTextComesWithTheOriginal(t *testing.T) {
+	for data, isChanged := range map[string]bool{"plain\n": false, "a\u200bb": true, "a\u2028b": true, "a\r\nb": true, "\ufeffa": true, "a\r": true} {
+		m := newStoredMessage(1, time.Time{}, "s", nil, []byte(data))
+		if (m.Exact != "") != isChanged || cmp.Or(m.Exact, m.Text) != data {
+			t.Errorf("%q is shown as %q, and copied as %q", data, m.Text, m.Exact)
 		}
 	}
 }

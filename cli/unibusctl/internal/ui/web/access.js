@@ -1,8 +1,9 @@
 // Grants and login tokens: those of one account by user, or those of one user by account.
 import { choice, cmd, doubt, field, when } from "./dom.js";
 import { act } from "./call.js";
-import { ago, ask, button, dangerButton, el, foreign, lifetime, reveal, rowLink, showList, soft, tokenLifetimes, valueOf } from "./parts.js";
+import { ago, ask, button, dangerButton, el, foreign, reveal, rowLink, showList, soft, valueOf } from "./parts.js";
 import { change, previewRevoke } from "./consequences.js";
+import { lifetime, lifetimeField } from "./expiry.js";
 import { editPermissions, grantAccess, userInput } from "./grant.js";
 import { inviteButton } from "./invite.js";
 import { onboardButton } from "./onboarding.js";
@@ -155,7 +156,7 @@ function createToken(account, top) {
   ask({
     title: "Create a login token for " + account, yes: "Create token", text: top.admin ? "You can create a token for yourself, or for a machine user with access." : undefined,
     fields: [top.admin && field("User", userInput(top.me)), field("Name, to tell what it is for", el("input", { name: "name", autocomplete: "off" })),
-      field("Expires", choice("hours", tokenLifetimes, "2160"))],
+      lifetimeField("Expires")],
     act: async (form, out) => {
       const made = await act("token", { account, user: valueOf(form, "user") || top.nkey, text: valueOf(form, "name"), ...lifetime(valueOf(form, "hours")) });
       return revealToken(form, out, made);

@@ -12,10 +12,10 @@ import { showIssuers } from "./workloads.js";
 /** @param {Top} top */
 export const forbidden = top => !top.accounts;
 
-/** @param {HTMLElement} main @param {string} at nothing, ACCOUNT, ACCOUNT//TAB, or ACCOUNT/STREAM with a view @param {Top} top */
+/** @param {HTMLElement} main @param {string} at nothing, ACCOUNT, ACCOUNT//TAB, ACCOUNT/STREAM/VIEW or ACCOUNT/STREAM/consumers/NAME @param {Top} top */
 export function show(main, at, top) {
-  const [name, streamName, view] = at.split("/");
-  if (streamName) stream.show(main, name, streamName, view ?? "", top);
+  const [name, streamName, view, consumer] = at.split("/");
+  if (streamName) stream.show(main, name, streamName, view ?? "", consumer ?? "", top);
   else if (name) account.show(main, name, view ?? "", top);
   else layOut(main, "accounts", "issuers");
 }
@@ -40,8 +40,8 @@ function draw({ accounts, missing }, top) {
   showList({
     id: "accounts", title: "Accounts", rows: accounts, words: a => a.name, below: silentNodes(missing, "its connections and streams are not counted"),
     beside: top.admin && onboardButton(accounts.filter(a => a.declared).map(a => a.name)),
-    empty: [el("p", {}, "An application account is an ordinary NATS account, which applications use with standard NATS clients. An operator can create one:"),
-      cmd("unibusctl help declare-accounts")],
+    empty: [el("p", {}, "An application account is an ordinary NATS account, which applications use with standard NATS clients."),
+      top.admin && [el("p", {}, "If you have the cluster's directory, you can add one:"), cmd("unibusctl account add NAME")]],
     columns: [
       { title: "Account", sort: a => a.name, cell: a => [rowLink("accounts/" + a.name, a.name), " ", plate(a.finding), a.problems > 1 && soft(` and ${count(a.problems - 1)} more`)] },
       { title: "Disk", sort: a => a.usage.disk, cell: a => account.usage(a, "disk") },

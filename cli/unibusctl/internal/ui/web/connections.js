@@ -1,5 +1,5 @@
 // The connections page: who is connected where, with their traffic.
-import { doubt } from "./dom.js";
+import { doubt, when } from "./dom.js";
 import { act } from "./call.js";
 import { age, ask, count, dangerButton, el, foreign, headline, layOut, plural, rowLink, showList, silentNodes, sizeOf, soft, unavailable } from "./parts.js";
 import { remark } from "./rights.js";
@@ -79,11 +79,16 @@ export function showConnections({ connections, missing }, top, { ofAccount, ofUs
   });
 }
 
+/** Tells a connection from the others of its user. @param {Connection} c */
+export const describeClient = c => [
+  el("b", {}, foreign(c.name || "A client without a name")), foreign(c.instance ? ` (${c.instance})` : ""), ` from ${c.address}, connected to ${c.server} since ${when(c.since)}`,
+];
+
 /** @param {Connection} c */
 function close(c) {
   ask({
     title: `Close the connection of ${userOf(c)} to ${c.server}?`, yes: "Close it", keep: "Keep", bad: true,
-    text: "The user keeps their access, so the client may connect again.",
+    fields: [el("p", {}, describeClient(c)), el("p", {}, "Messages that the client hasn't received yet may be lost. The user keeps their access, so the client may connect again.")],
     act: async (_, out) => {
       const warning = doubt(await act("close", { user: c.nkey, node: c.server, cid: c.cid }));
       if (warning) out.replaceChildren(warning);

@@ -4,7 +4,7 @@ import { act } from "./call.js";
 import { ago, count, el, failures, foreign, graph, pager, periodOf, perSecond, ratesOf, rowLink, smallGraph, soft, table } from "./parts.js";
 import { intentOf } from "./faults.js";
 import { withGaps } from "./gaps.js";
-import { conditionPlate, historyOf, pointsOf, sampleInterval, streamPage } from "./streams.js";
+import { conditionPlate, consumerPage, historyOf, pointsOf, sampleInterval } from "./streams.js";
 import { offerUnacked } from "./unacked.js";
 
 /** @import {Column, Point} from "./parts.js" */
@@ -14,8 +14,9 @@ import { offerUnacked } from "./unacked.js";
  * @typedef {Intent & {app_account: string, stream: string, name: string, condition: string, durable: boolean, push: boolean, connected: boolean,
  *   pending: number, unacked: number, max_unacked: number, redelivered: number, deliveries: number, lost: number,
  *   last_delivery_at?: string, measured_at: string, backlog?: number[], delivery_history?: number[], given_up?: number, paused?: boolean}} Consumer
- * @typedef {{account: string, stream: string, text: string, offset: number, revision?: string, order?: Order}} Query
- * @typedef {{consumers: Consumer[], offset: number, total: number}} Page
+ * @typedef {{account: string, stream: string, text: string, offset: number, chosen: string, revision?: string, order?: Order}} Query
+ *   chosen is the name of the consumer whose details are shown; empty: the first one
+ * @typedef {{consumers: Consumer[], chosen?: Consumer, offset: number, total: number}} Page
  */
 
 const id = "account-consumers";
@@ -25,12 +26,10 @@ const typingPause = 300;
 const sortable = ["Name", "Pending", "Unacked", "Redelivered", "Lost", "Last delivery"];
 
 /** What is listed. Each change makes a new object, so a late response can tell that it is outdated. @type {Query} */
-let query = { account: "", stream: "", text: "", offset: 0 };
+let query = { account: "", stream: "", text: "", offset: 0, chosen: "" };
 /** @type {Page | undefined} */
 let page;
 let typing = 0;
-/** The name of the consumer whose graphs are shown; empty: the worst one. */
-let chosen = "";
 /**
  * Draws the rest of the page, from newer figures if the consumers have come with some. On a stream's page it returns that stream.
  * @typedef {(newer: undefined) => Stream | null | undefined} DrawBeside
@@ -40,11 +39,10 @@ let drawBeside;
 /** @type {Stream | null | undefined} */
 let shownStream;
 
-/** @param {string} account @param {string} stream empty: all */
-export function begin(account, stream) {
-  query = { account, stream, text: "", offset: 0 };
+/** @param {string} account @param {string} stream empty: all @param {string} [chosen] the name of a consumer */
+export function begin(account, stream, chosen = "") {
+  query = { account, stream, text: "", offset: 0, chosen };
   page = undefined;
-  chosen = "";
   shownStream = undefined;
 }
 
@@ -103,7 +101,7 @@ function section(...content) {
   /** @param {{target: HTMLInputElement}} e */
   const oninput = e => {
     clearTimeout(typing);
-    typing = window.setTimeout(() => e.target.isConnected && load({ text: e.target.value.trim(), offset: 0 }), typingPause);
+    typing = window.setTimeout(() => e.target.isConnected && load({ text: e.target.value.trim(), offset: 0, chosen: "" }), typingPause);
   };
   const isSearchable = (page?.total ?? 0) > 10 || query.text !== "";
   return el("section", { id, class: "part", "aria-label": "Consumers" },
@@ -114,9 +112,9 @@ function section(...content) {
 
 /** @param {Consumer} c @param {boolean} isChosen */
 function nameOf(c, isChosen) {
-  if (!query.stream) return rowLink(streamPage(c.app_account, c.stream), [el("span", { class: "soft" }, foreign(c.stream), "/"), foreign(c.name)]);
+  if (!query.stream) return rowLink(consumerPage(c.app_account, c.stream, c.name), [el("span", { class: "soft" }, foreign(c.stream), "/"), foreign(c.name)]);
   const onclick = () => {
-    chosen = c.name;
+    load({ chosen: c.name });
     draw();
   };
   return el("button", { id: "consumer-" + c.name, class: "choose", "aria-pressed": String(isChosen), data: { row: "" }, onclick }, foreign(c.name));
@@ -135,7 +133,7 @@ const unacked = c => [count(c.unacked), c.max_unacked > 0 && c.unacked >= c.max_
 function draw() {
   if (!page) return;
   const { consumers } = page;
-  const drawn = consumers.find(c => c.name === chosen) ?? consumers.at(0);
+  const drawn = query.chosen ? [...consumers, page.chosen].find(c => c?.name === query.chosen) : consumers.at(0);
   /** @type {Column<Consumer>[]} */
   const columns = [
     { title: "Name", class: "name", cell: c => [nameOf(c, c === drawn), " ", conditionPlate(c.condition), c.paused && c.condition !== "paused" && [" ", conditionPlate("paused")]] },
@@ -151,7 +149,8 @@ function draw() {
   const sorting = { id, columns: sortable, order: query.order, onsort: order => load({ order, offset: 0 }) };
   put(section(
     consumers.length ? table(columns, consumers, sorting) : el("div", { class: "nothing" }, query.text ? "Nothing matches." : "No application has created a consumer."),
-    pager(id, page, pageSize, offset => load({ offset }))));
+    pager(id, page, pageSize, offset => load({ offset })),
+    !drawn && query.chosen !== "" && el("p", { role: "status" }, "Consumer ", foreign(query.chosen), " was not found. It was deleted, or is too new to have statistics.")));
   offerUnacked(drawn);
   put(el("div", { id: "consumer-graphs", class: "figures", hidden: !drawn }, drawn && graphsOf(drawn)));
 }

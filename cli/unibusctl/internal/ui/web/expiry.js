@@ -1,11 +1,20 @@
-// The form field in which an admin chooses how long access lasts.
+// The form fields for how long access or a login token lasts.
 import { field } from "./dom.js";
 import { el } from "./parts.js";
 
 /** @typedef {{for?: number, permanent?: boolean, until?: string}} Expiry see expiryForm in actions.go; empty: unchanged */
 
 /** Each value is a number of hours, 0 for no expiry, or "date". */
-const choices = [["8", "for 8 hours"], ["24", "for a day"], ["168", "for a week"], ["720", "for 30 days"], ["date", "until a date…"], ["0", "with no expiry"]];
+const choices = [["1", "for an hour"], ["8", "for 8 hours"], ["24", "for a day"], ["168", "for a week"], ["720", "for 30 days"],
+  ["date", "until a date…"], ["0", "with no expiry"]];
+const tokenLifetimes = [["24", "in a day"], ["2160", "in 90 days"], ["8760", "in a year"], ["0", "never"]];
+
+/** Returns the field "hours", for a new token's lifetime. @param {string} label */
+export const lifetimeField = label =>
+  field(label, el("select", { name: "hours" }, tokenLifetimes.map(([value, text]) => el("option", { value, selected: value === "2160" }, text))));
+
+/** @param {string} hours the value of a lifetimeField */
+export const lifetime = hours => ({ for: Number(hours), permanent: hours === "0" });
 
 /**
  * Returns the field, and a function that reads it.
@@ -31,5 +40,8 @@ export function expiryField(label, emptyChoice) {
     if (select.value === "date") return date.value ? { until: new Date(date.value).toISOString() } : {};
     return { for: Number(select.value), permanent: select.value === "0" };
   }
-  return { element: el("div", { class: "pair" }, field(label, select), dateField), select, read };
+
+  /** Returns what a preview shows while the date is missing, or else false. */
+  const askForDate = () => date.required && !date.value && el("p", { class: "whole-row" }, "Enter a date and time to see the result.");
+  return { element: el("div", { class: "pair" }, field(label, select), dateField), select, read, askForDate };
 }

@@ -13,19 +13,19 @@ import { remark } from "./rights.js";
 /** @import {Fault} from "./parts.js" */
 /** @import {Form} from "./permissions.js" */
 
-const temporaryAccessHint = "If you raise someone's access for a limited time, their current access returns afterwards.";
+const temporaryAccessHint = "If you raise someone's access for a limited time, their current access returns afterwards. If you keep or narrow it, all access ends then.";
 
 /** Returns a field that suggests usernames. @param {string} [value] @returns {[HTMLInputElement, HTMLElement]} */
 export const userInput = value => /** @type {never} */ (suggest(el("input", { name: "user", value, required: true, autocomplete: "off" }), act("people").catch(() => [])));
 
 /**
  * Shows the access before and after a request. If the cluster can't say, it shows why, and what the chosen permissions allow.
- * @param {{user: string, permissions: Form | null}} request
+ * @param {{account: string, user: string, permissions: Form | null}} request
  */
 function compare(request) {
-  if (!request.user) return describeChoice(request.permissions, "");
+  if (!request.user) return describeChoice(request.permissions, "", [request.account]);
   /** @param {Fault} fault */
-  const explain = async fault => [showFault(fault), fault.code !== "invalid" && await describeChoice(request.permissions, request.user)];
+  const explain = async fault => [showFault(fault), fault.code !== "invalid" && await describeChoice(request.permissions, request.user, [request.account])];
   return act("preview-grant", request).then(showComparison, explain);
 }
 
@@ -47,7 +47,7 @@ export function grantAccess(account, grants) {
 
   const read = () => ({ account, user: user.value.trim(), permissions: fields.read(), ...expiry.read() });
   // Without permissions, the API would preview full access for a new user, which this form never gives.
-  const preview = livePreview("permissions-preview", async () => (fields.read() || findGrant()) && compare(read()));
+  const preview = livePreview("permissions-preview", async () => expiry.askForDate() || ((fields.read() || findGrant()) && compare(read())));
   preview.follow(user, fields.element, expiry.element);
   const parts = el("div", { class: "permissions" }, field("User", [user, names]), fields.element, expiry.element, remark(temporaryAccessHint), preview.element);
   ask({
@@ -69,7 +69,7 @@ export function editPermissions(grant, onSaved) {
   const expiry = expiryField("For how long", `unchanged (${grant.expires_at ? "until " + when(grant.expires_at) : "no expiry"})`);
 
   const read = () => ({ account, user, permissions: fields.read(), ...expiry.read() });
-  const preview = livePreview("permissions-preview", async () => compare(read()));
+  const preview = livePreview("permissions-preview", async () => expiry.askForDate() || compare(read()));
   preview.follow(fields.element, expiry.element);
   preview.refresh();
   const parts = el("div", { class: "permissions" },

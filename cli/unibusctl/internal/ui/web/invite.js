@@ -37,12 +37,12 @@ const checkedIn = (part, name) => [...part.querySelectorAll(`[name=${name}]:chec
 function accountFields(username, account) {
   const list = el("div", {}, el("p", { class: "soft" }, "Loading the accounts…"));
   const permissions = permissionFields();
-  const preview = livePreview("permissions-preview", async () => describeChoice(permissions.read(), username.value.trim()));
+  const preview = livePreview("permissions-preview", async () => describeChoice(permissions.read(), username.value.trim(), chosen()));
   const isDefault = /** @type {HTMLInputElement} */ (el("input", { type: "checkbox", name: "default" }));
   const defaultField = el("label", {}, isDefault, " Make this their default account",
     remark("Their NATS clients then connect to it without having to name it. You can't combine this with rooms."));
   const details = el("div", { class: "permissions" }, permissions.element, preview.element, defaultField);
-  preview.follow(username, permissions.element);
+  preview.follow(username, list, permissions.element);
 
   const chosen = () => checkedIn(list, "accounts");
   function showDetails() {

@@ -1,7 +1,8 @@
 // The form that onboards a service: it adds a machine user with access to one account, and shows its token once.
-import { choice, cmd, field, when } from "./dom.js";
+import { cmd, field, when } from "./dom.js";
 import { act } from "./call.js";
-import { ask, button, code, el, lifetime, openChoice, reveal, tokenLifetimes, valueOf } from "./parts.js";
+import { lifetime, lifetimeField } from "./expiry.js";
+import { ask, button, code, el, openChoice, reveal, valueOf } from "./parts.js";
 import { describeChoice, permissionFields } from "./permissions.js";
 import { livePreview, side } from "./preview.js";
 import { remark, showEffect } from "./rights.js";
@@ -19,22 +20,19 @@ export const onboardButton = (accounts, kind) => accounts.length > 0 && button("
 function onboard(accounts) {
   const name = /** @type {HTMLInputElement} */ (el("input", { name: "user", required: true, autocomplete: "off", autocapitalize: "off", placeholder: "such as billing" }));
   const fields = permissionFields();
-  const preview = livePreview("permissions-preview", async () => describeChoice(fields.read(), name.value.trim()));
   const isOnly = accounts.length === 1;
-  preview.follow(name, fields.element);
+  const account = openChoice("account", Object.fromEntries(accounts.map(a => [a, a])));
+  if (isOnly) account.value = accounts[0];
+  const preview = livePreview("permissions-preview", async () => describeChoice(fields.read(), name.value.trim(), account.value ? [account.value] : []));
+  preview.follow(name, account, fields.element);
+  const parts = el("div", { class: "permissions" },
+    el("div", { class: "pair" }, field("Username", name), !isOnly && field("Account", account), lifetimeField("Token expires")), fields.element, preview.element);
   ask({
-    title: "Onboard a service" + (isOnly ? " in " + accounts[0] : ""), yes: "Create service",
+    title: "Onboard a service" + (isOnly ? " in " + accounts[0] : ""), yes: "Create service", fields: [parts],
     text: "This adds a machine user for your application, and creates a token that it can log in with.",
-    fields: [
-      field("Username", name), !isOnly && field("Account", openChoice("account", Object.fromEntries(accounts.map(a => [a, a])))),
-      fields.element, preview.element, field("Token expires", choice("hours", tokenLifetimes, "2160")),
-    ],
     act: async (form, out) => {
-      const service = await act("onboard", {
-        account: isOnly ? accounts[0] : valueOf(form, "account"), user: name.value.trim(), permissions: fields.read(), ...lifetime(valueOf(form, "hours")),
-      });
-      fields.element.remove();
-      preview.element.remove();
+      const service = await act("onboard", { account: account.value, user: name.value.trim(), permissions: fields.read(), ...lifetime(valueOf(form, "hours")) });
+      parts.remove();
       return reveal(form, out, describe(service));
     },
   });

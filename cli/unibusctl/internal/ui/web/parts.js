@@ -59,11 +59,6 @@ export function openChoice(name, options) {
   return select;
 }
 
-/** The lifetimes of a login token, in hours. */
-export const tokenLifetimes = { 24: "in a day", 2160: "in 90 days", 8760: "in a year", 0: "never" };
-/** @param {string} hours "0": never; empty: unchanged */
-export const lifetime = hours => ({ for: Number(hours), permanent: hours === "0" });
-
 /** @type {(bytes: number) => string} */
 export const sizeOf = dom.size;
 

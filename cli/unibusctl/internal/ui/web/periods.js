@@ -11,7 +11,7 @@ import { describeTopics } from "./topics.js";
 /**
  * @typedef {{from?: string, expires_at?: string, by_group?: boolean, described?: Rights, max_connections?: number, role?: string,
  *   topics?: Topics, through?: string, invited?: boolean}} Period see periodView in access_preview.go
- * @typedef {{before: Period[], after: Period[], changes_later_from?: string}} Comparison
+ * @typedef {{before: Period[], after: Period[], changes_later_from?: string, ends_earlier_at?: string, warnings: string[]}} Comparison
  */
 
 /** @param {string} time @param {string} name @param {unknown[]} details */
@@ -48,7 +48,10 @@ export function showPeriods(periods) {
 }
 
 /** @param {Comparison} comparison */
-export const showComparison = ({ before, after, changes_later_from: laterFrom }) => [
+export const showComparison = ({ before, after, changes_later_from: laterFrom, ends_earlier_at: end, warnings }) => [
+  end && pinnedWarning(`all of this access ends ${when(end)}, and the current access doesn't return afterwards.` +
+    (after[0].described ? " Their login tokens and workload logins for the account then end permanently." : "")),
+  warnings.map(pinnedWarning),
   laterFrom && pinnedWarning(`this also changes the permissions that apply after the current ones expire (${when(laterFrom)}).`),
   side("Before", showPeriods(before)), side("After", showPeriods(after)),
 ];

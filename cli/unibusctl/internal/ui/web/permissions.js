@@ -3,9 +3,10 @@ import { field } from "./dom.js";
 import { act } from "./call.js";
 import { code, el, openChoice } from "./parts.js";
 import { showFault } from "./periods.js";
-import { side } from "./preview.js";
+import { pinnedWarning, side } from "./preview.js";
 import { remark, showEffect } from "./rights.js";
 
+/** @import {Rights} from "./rights.js" */
 /** @typedef {Record<string, string>} Form see permissionsForm in permissions.go */
 
 const modes = {
@@ -70,6 +71,7 @@ export function permissionFields({ forExistingUser = false } = {}) {
  * Shows what the chosen permissions would allow someone who has no access yet.
  * @param {Form | null} permissions
  * @param {string} user may be incomplete
+ * @param {string[]} accounts those in which the permissions would apply
  */
-export const describeChoice = (permissions, user) =>
-  permissions && act("permissions", { user, permissions }).then(rights => side("What this allows", showEffect(rights)), showFault);
+export const describeChoice = (permissions, user, accounts) => permissions && act("permissions", { user, accounts, permissions }).then(
+  (/** @type {Rights} */ rights) => [rights.warnings?.map(pinnedWarning), side("What this allows", showEffect({ ...rights, warnings: null }))], showFault);

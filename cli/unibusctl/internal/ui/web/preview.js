@@ -40,8 +40,8 @@ export function livePreview(id, render) {
     const form = element.closest("form");
     const warnings = element.querySelectorAll(".pinned");
     const buttons = form?.querySelector(":scope > .row");
-    for (const old of buttons?.querySelectorAll(".pinned") ?? []) old.remove();
-    buttons?.prepend(...warnings);
+    buttons?.querySelector(".pins")?.remove();
+    if (warnings.length) buttons?.prepend(el("div", { class: "pins", role: "group", "aria-label": "Warnings", tabIndex: 0 }, ...warnings));
     if (awaited.delete(element) && !warnings.length && element.closest("dialog[open]")) form?.requestSubmit();
   }
 

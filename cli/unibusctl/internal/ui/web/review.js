@@ -1,6 +1,7 @@
 // The access review: who can read, write or delete a subject or stream.
 import { choice, field, put, trouble, when } from "./dom.js";
 import { act } from "./call.js";
+import { offerAccess } from "./own_access.js";
 import { count, el, foreign, forgetPlaces, hiddenSection, rowLink, showList, soft, valueOf } from "./parts.js";
 import { remark } from "./rights.js";
 
@@ -9,7 +10,7 @@ import { remark } from "./rights.js";
  * @typedef {{verb: string, subject?: string, stream?: string}} Question
  * @typedef {{kind: string, name: string, answer: string, how: string, tokens?: number, workload_logins?: number}} Holder
  * @typedef {{who: Holder[], notes: string[], warnings: string[] | null, invitees: Record<string, string>,
- *   until: Record<string, {at: string, renewable: boolean}>}} Review see access_review.go
+ *   until: Record<string, {at: string, renewable: boolean}>, offers_access: boolean}} Review see access_review.go
  */
 
 export const sections = ["question", "review-warnings", "review"];
@@ -46,7 +47,7 @@ async function load(account, question) {
   put(hiddenSection("review-warnings"));
   put(el("p", { id: "review", class: "soft", role: "status" }, "Checking…"));
   await act("who-can", { account, question }).then(
-    review => mine === asked && draw(question, review),
+    review => mine === asked && draw(account, question, review),
     (/** @type {Fault} */ fault) => mine === asked && put(el("div", { id: "review" }, trouble(fault))));
 }
 
@@ -69,11 +70,12 @@ function timeLimitOf({ kind, name }, { until }) {
 /** @param {Holder} holder */
 const loginsOf = ({ tokens = 0, workload_logins: workloads = 0 }) => tokens + workloads;
 
-/** @param {Question} question @param {Review} review */
-function draw(question, review) {
+/** @param {string} account @param {Question} question @param {Review} review */
+function draw(account, question, review) {
   const isUncertain = review.who.some(h => h.answer === "possibly");
   const warnings = [review.warnings?.map(text => remark(text, true)), isUncertain && remark('Treat "possibly" as "yes" until you have checked it. See: unibusctl help access-reviews')];
-  put(el("div", { id: "review-warnings", role: "status", hidden: !review.warnings && !isUncertain }, warnings));
+  put(el("div", { id: "review-warnings", role: "status", hidden: !review.warnings && !isUncertain }, warnings,
+    review.offers_access && offerAccess(account, true /* isAdmin */, () => load(account, question))));
   forgetPlaces("review");
   showList({
     id: "review", title: `Who can ${question.verb} ${question.subject ?? "stream " + question.stream}`, searchLabel: "Search the answer", rows: review.who,

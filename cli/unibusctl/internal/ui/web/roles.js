@@ -34,6 +34,7 @@ export function editUser(user) {
   const read = () => ({ user: user.nkey, user_revision: user.revision, role: role.value === user.role ? "" : role.value, ...expiry.read() });
 
   const preview = livePreview("user-preview", async () => {
+    if (expiry.askForDate()) return expiry.askForDate();
     const end = expiresAt(expiry.read(), user.expires_at);
     const isChanged = role.value !== user.role || end !== user.expires_at;
     return [

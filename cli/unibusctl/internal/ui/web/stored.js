@@ -1,9 +1,10 @@
 // What a stream of an application account holds: its messages and subjects, or a bucket's history and keys. They are read with the
 // viewer's own grant, and only on request. Filters stay out of the address, so that no key gets into the browser's history.
-import { cmd, put, trouble } from "./dom.js";
+import { put, trouble } from "./dom.js";
 import { act } from "./call.js";
 import { button, code, count, el, exactTime, pager, sizeOf, soft, table, valueOf } from "./parts.js";
-import { payload } from "./payload.js";
+import { offerAccess } from "./own_access.js";
+import { payload, saveFile } from "./payload.js";
 import { isBucket, streamPage } from "./streams.js";
 
 /** @import {Column} from "./parts.js" */
@@ -22,12 +23,11 @@ let requests = 0;
 /** The subject that was clicked on the way to the messages. */
 let chosen = "";
 
-/** @param {string} account */
-export function showNoGrant(account) {
+/** @param {string} account @param {boolean} isAdmin */
+export function showNoGrant(account, isAdmin) {
   requests++;
   put(el("section", { id: "stored", class: "part" }, el("div", { class: "nothing" },
-    el("p", {}, "Messages, keys and headers are only for users with a grant for this account. An admin can give one, which the audit log records:"),
-    cmd(`unibusctl account grant ${account} USER --read-only --expires 1h`))));
+    el("p", {}, "Messages, keys and headers are only for users with a grant for this account."), offerAccess(account, isAdmin))));
 }
 
 /** Returns a subject as people know it: in a bucket, the key. @param {string} subject */
@@ -72,7 +72,9 @@ async function load(filter, position) {
 /** @param {Stored} m */
 function contentOf(m) {
   if (m.removal && isBucket(shown.stream)) return el("span", { class: "plate" }, m.removal);
-  return payload(`stored-${shown.account}-${shown.stream}-${m.seq}`, m);
+  const { account, stream } = shown;
+  const download = async () => saveFile(`${stream}-${m.seq}.bin`, Uint8Array.fromBase64(await act("payload", { account, stream, seq: m.seq, subject: m.subject, at: m.at })));
+  return payload(`stored-${account}-${stream}-${m.seq}`, m, download);
 }
 
 /** @param {Messages} page @param {string} filter @param {boolean} isOlder */

@@ -6,6 +6,7 @@ import { particularsOf } from "./faults.js";
 import * as review from "./review.js";
 import * as stored from "./stored.js";
 import { againstLimit, gaps, historyOf, isBucket, kindOf, measured, pointsOf, replicas, retentionOf, streamPage } from "./streams.js";
+import { setAccess } from "./unacked.js";
 
 /** @import {Top, Update} from "./parts.js" */
 /** @import {Coverage, Stream} from "./streams.js" */
@@ -16,14 +17,14 @@ const figureSections = ["account-consumers", "unacked", "consumer-graphs", "grap
 let shown = { account: "", name: "", view: "" };
 let hasBegunReading = false;
 
-/** @param {HTMLElement} main @param {string} account @param {string} name @param {string} view @param {Top} top */
-export function show(main, account, name, view, top) {
+/** @param {HTMLElement} main @param {string} account @param {string} name @param {string} view @param {string} consumer @param {Top} top */
+export function show(main, account, name, view, consumer, top) {
   const hadFocus = isFocusInTabs();
   shown = { account, name, view: ["messages", "subjects", "review"].includes(view) ? view : "" };
   hasBegunReading = false;
   layOut(main, "usage", "policy", "tabs", ...view === "review" ? review.sections : shown.view ? ["stored"] : figureSections);
   drawTabs(top, hadFocus);
-  consumers.begin(account, name);
+  consumers.begin(account, name, consumer);
   if (view === "review") review.begin(account, name);
 }
 
@@ -54,17 +55,18 @@ export function heard(update, top) {
   drawTabs(top);
   /** @param {Page | undefined} data */
   const drawNewest = (data = update.data) => {
-    draw({ ...update, data });
+    draw({ ...update, data }, top);
     return data?.stream;
   };
   consumers.cancel();
   if (update.data?.stream && !shown.view) consumers.refresh(update.data.coverage?.revision, drawNewest);
-  else draw(update);
+  else draw(update, top);
 }
 
-/** @param {Update<Page>} update */
-function draw({ data: page, fault }) {
+/** @param {Update<Page>} update @param {Top} top */
+function draw({ data: page, fault }, top) {
   const { account, name, view } = shown;
+  setAccess(page?.has_grant ?? false, top.admin);
   const title = [el("a", { href: "#/accounts/" + account }, account), "/", foreign(name)];
   const stream = page?.stream;
   if (stream) {
@@ -81,7 +83,7 @@ function draw({ data: page, fault }) {
       graph("Size", pointsOf(historyOf(stream), "bytes"), sizeOf)));
   }
   if (!page || !view || view === "review") return;
-  if (!page.has_grant) stored.showNoGrant(account);
+  if (!page.has_grant) stored.showNoGrant(account, top.admin);
   else if (!hasBegunReading) stored.begin(account, name, view);
   hasBegunReading = page.has_grant;
 }

@@ -31,6 +31,9 @@ export const conditionPlate = condition => condition !== "ok" && condition !== "
 /** @param {string} account @param {string} stream */
 export const streamPage = (account, stream) => `accounts/${account}/${encodeURIComponent(stream)}`;
 
+/** @param {string} account @param {string} stream @param {string} consumer */
+export const consumerPage = (account, stream, consumer) => `${streamPage(account, stream)}/consumers/${encodeURIComponent(consumer)}`;
+
 /** @param {string} name */
 export const isBucket = name => name.startsWith("KV_");
 
