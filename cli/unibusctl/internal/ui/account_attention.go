@@ -40,36 +40,80 @@ var attentionLabels = map[bus.AttentionKind]string{
 	"link_failing":                 "link failing",
 	bus.AttentionStreamRemoved:     "removed",
 	bus.AttentionExpiring:          "expiring",
+	bus.AttentionFormerOwner:       "former owner",
 	bus.AttentionKnownSecrets:      "secrets",
 }
 
 // newAttentionItem converts a problem that the nodes report into its web UI form, with a link to the most relevant
-// page. The text is the same as in unibusctl status.
-func newAttentionItem(item bus.AttentionItem) attentionItem {
-	page := "accounts/" + string(item.Account)
-	switch {
-	case item.Kind == bus.AttentionStreamRemoved:
-		page = "happened/24///" + string(item.Account) + "/delete" // the audit log, filtered to the account's deletions in 24 hours
-	case strings.HasPrefix(string(item.Kind), "site_"): // this tab of the account's page lists the sites
-		page += "//connections"
-	case item.User != "":
-		page = "people/" + string(item.User)
-	case item.Room != "":
-		page = "rooms/" + string(item.Room)
-	case item.Kind == bus.AttentionExpiring: // an expiry without a user or room is that of an invite; this page lists invites
-		page = "fleets"
-	case item.Stream != "" && item.Consumer != "" && item.Kind != bus.AttentionConsumerVanished:
-		page += "/" + url.PathEscape(item.Stream) + "/consumers/" + url.PathEscape(item.Consumer)
-	case item.Stream != "":
-		page += "/" + url.PathEscape(item.Stream)
-	case item.Account == "":
-		page = "happened" // the audit log
-	}
-
+// page that the user may open. The text is the same as in unibusctl status.
+func newAttentionItem(item bus.AttentionItem, user standing) attentionItem {
 	text := strings.TrimSuffix(wording.Printable(item.What), ".")
 	label := cmp.Or(attentionLabels[item.Kind], "problem")
+	page := memberPageFor(item, user)
+	if user.isInspector {
+		page = inspectorPageFor(item)
+	}
 	return attentionItem{Label: label, Text: text, IsBad: item.Urgent, Page: page, User: item.User}
 }
+
+// inspectorPageFor returns the page on which an admin or auditor learns more about a problem.
+func inspectorPageFor(item bus.AttentionItem) string {
+	switch {
+	case item.Kind == bus.AttentionStreamRemoved:
+		return "happened/24///" + string(item.Account) + "/delete" // the audit log, filtered to the account's deletions in 24 hours
+	case isAboutSite(item), item.Kind == bus.AttentionFormerOwner:
+		return accountPageFor(item)
+	case item.User != "":
+		return "people/" + string(item.User)
+	case item.Room != "":
+		return "rooms/" + string(item.Room)
+	case item.Kind == bus.AttentionExpiring: // an expiry without a user or room is that of an invite; this page lists invites
+		return "fleets"
+	case item.Account == "":
+		return "happened" // the audit log
+	}
+	return accountPageFor(item)
+}
+
+// memberPageFor returns the page on which a member learns more about a problem. user is their standing in its account.
+func memberPageFor(item bus.AttentionItem, user standing) string {
+	account := "accounts/" + string(item.Account)
+	switch {
+	case item.Room != "":
+		return "rooms/" + string(item.Room)
+	case item.Account == "", item.User != "" && !user.isViewer:
+		return "people" // their own page
+	case item.Kind == bus.AttentionStreamRemoved && user.isOwner:
+		return account + "//audit"
+	case item.Kind == bus.AttentionStreamRemoved:
+		return account
+	case item.Kind == bus.AttentionExpiring && item.User != "": // this tab also shows when a grant ends its tokens
+		return account + "//tokens"
+	case item.Kind == bus.AttentionExpiring: // an invite
+		return account + "//access"
+	case item.User != "" && !isAboutSite(item) && item.Kind != bus.AttentionFormerOwner:
+		return account + "//problems"
+	}
+	return accountPageFor(item)
+}
+
+// accountPageFor returns the page of the problem's consumer, stream or account.
+func accountPageFor(item bus.AttentionItem) string {
+	page := "accounts/" + string(item.Account)
+	switch {
+	case isAboutSite(item): // this tab lists the sites
+		return page + "//connections"
+	case item.Kind == bus.AttentionFormerOwner:
+		return page + "//tokens"
+	case item.Stream == "":
+		return page
+	case item.Consumer == "" || item.Kind == bus.AttentionConsumerVanished:
+		return page + "/" + url.PathEscape(item.Stream)
+	}
+	return page + "/" + url.PathEscape(item.Stream) + "/consumers/" + url.PathEscape(item.Consumer)
+}
+
+func isAboutSite(item bus.AttentionItem) bool { return strings.HasPrefix(string(item.Kind), "site_") }
 
 // loadAttention returns the problems that the nodes have found in application accounts.
 func (s *server) loadAttention(ctx context.Context) (*bus.Attention, error) {
@@ -93,7 +137,7 @@ func (s *server) loadAccountAttention(ctx context.Context) (any, error) {
 	// expire.
 	if !s.manager.hasAccounts() {
 		problems, err := s.loadAttention(ctx)
-		return accountsOverview{attention: accountAttention(nil, problems)}, err
+		return accountsOverview{attention: accountAttention(nil, problems, s.manager.standingIn)}, err
 	}
 
 	// problems is nil if loading failed. The streams are skipped then, and err is returned as it is.
@@ -104,18 +148,18 @@ func (s *server) loadAccountAttention(ctx context.Context) (any, error) {
 		// that we pass in if their revision matches, and otherwise returns fresh ones.
 		worst, problems, err = s.loadStreamsAndAttention(ctx, bus.AppFiguresQuery{Limit: overviewStreams}, problems)
 	}
-	return accountsOverview{accountAttention(page.Accounts, problems), worst}, err
+	return accountsOverview{accountAttention(page.Accounts, problems, s.manager.standingIn), worst}, err
 }
 
 // accountAttention builds the web UI's list of problems with application accounts. It combines the problems that the
 // nodes have reported with each account's own Finding, and lists what couldn't be checked. reported is nil if the
 // problems couldn't be loaded.
-func accountAttention(accounts []accountRow, reported *bus.Attention) attention {
+func accountAttention(accounts []accountRow, reported *bus.Attention, standingIn func(bus.AppAccount) standing) attention {
 	out := attention{Items: []attentionItem{}, IsComplete: true, Unknown: []string{}}
 	hasReportedProblem := map[bus.AppAccount]bool{}
 	if reported != nil {
 		for _, item := range reported.Items {
-			out.Items = append(out.Items, newAttentionItem(item))
+			out.Items = append(out.Items, newAttentionItem(item, standingIn(item.Account)))
 			if item.Kind != bus.AttentionExpiring {
 				hasReportedProblem[item.Account] = true
 			}

@@ -78,7 +78,7 @@ func (s *server) loadAccountStats(ctx context.Context, account bus.AppAccount) (
 		stats.Sites = slices.DeleteFunc(slices.Clone(problems.Sites), func(s bus.SiteStatus) bool { return s.Account != account })
 		for _, item := range problems.Items {
 			if item.Account == account {
-				stats.Attention = append(stats.Attention, newAttentionItem(item))
+				stats.Attention = append(stats.Attention, newAttentionItem(item, s.manager.standingIn(account)))
 			}
 		}
 	}

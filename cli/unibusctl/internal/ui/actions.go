@@ -120,6 +120,9 @@ var actions = map[string]action{
 	"preview-user":     newAction(previewUserEdit),
 	"edit-user":        accessChangeWithNotes(editUser),
 	"invite":           newAction(createInvite),
+	"open-connections": newAction(listOpenConnections),
+	"account-names":    newAction(listAccountNames),
+	"find-users":       newAction(findUsernames),
 	"grant-me":         accessChange(grantOwnReadAccess),
 	"who-can":          newAction(reviewAccess),
 }

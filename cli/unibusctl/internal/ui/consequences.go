@@ -23,44 +23,69 @@ type explainedChange struct {
 func accessChangeWithNotes[In any](handle handler[In, bus.Change]) action {
 	return accessChange(func(ctx context.Context, s *server, in In) (explainedChange, error) {
 		change, err := handle(ctx, s, in)
-
-		undecided := record.CountSecrets(offboard.UndecidedAfter(change))
-
-		var consequences bus.Consequences
-		if change.Consequences != nil {
-			consequences = *change.Consequences
-		}
-
-		// consequences.Left lists the credentials that the user knows and that still work. Take its tokens from
-		// change.Tokens, which is also filled in for changes that have no Consequences.
-		consequences.Left.Tokens = change.Tokens
-
-		// Avoid mentioning webhooks twice. change.Hooks lists the webhooks whose secret the user has seen, and the page
-		// gives those a section of their own. So the notes keep only what that section lacks: working webhooks whose
-		// secret the user may know indirectly, through a machine user (SeenThrough).
-		if len(change.Hooks) > 0 {
-			consequences.Left.Hooks = slices.DeleteFunc(consequences.Left.Hooks, func(h bus.HookInfo) bool { return h.SeenThrough == "" })
-			consequences.Ended.Hooks = nil
-		}
-
-		return explainedChange{change, describeConsequences(consequences), undecided}, err
+		return explainChange(change), err
 	})
+}
+
+// explainChange adds the notes about its consequences to the result of a change.
+func explainChange(change bus.Change) explainedChange {
+	undecided := record.CountSecrets(offboard.UndecidedAfter(change))
+
+	var consequences bus.Consequences
+	if change.Consequences != nil {
+		consequences = *change.Consequences
+	}
+
+	// consequences.Left lists the credentials that the user knows and that still work. Take its tokens from
+	// change.Tokens, which is also filled in for changes that have no Consequences.
+	consequences.Left.Tokens = change.Tokens
+
+	// Avoid mentioning webhooks twice. change.Hooks lists the webhooks whose secret the user has seen, and the page
+	// gives those a section of their own. So the notes keep only what that section lacks: working webhooks whose
+	// secret the user may know indirectly, through a machine user (SeenThrough).
+	if len(change.Hooks) > 0 {
+		consequences.Left.Hooks = slices.DeleteFunc(consequences.Left.Hooks, func(h bus.HookInfo) bool { return h.SeenThrough == "" })
+		consequences.Ended.Hooks = nil
+	}
+
+	return explainedChange{change, describeConsequences(consequences), undecided}
 }
 
 // previewRevoke describes what would happen if a user were revoked, or only their grant if the request names an
 // account. It changes nothing.
 func previewRevoke(ctx context.Context, s *server, in accountUserRequest) (any, error) {
-	current, err := s.API.UserAccess(ctx, in.User)
-	if err != nil {
-		return nil, err
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	if in.Account == "" {
+		current, err := s.API.UserAccess(ctx, in.User)
+		return describeConsequences(consequence.Predict(current, consequence.Revoke, s.now())), err
+	}
+	current, err := s.loadAccessIn(ctx, in.Account, in.User)
+	return describeConsequences(consequence.Predict(current, consequence.RevokeAccount(in.Account), s.now())), err
+}
+
+// loadAccessIn returns at least a user's grant, tokens and workload logins for one account. It leaves out the
+// credentials of others that the user has made or seen. A revocation reports those that give access to the account.
+func (s *server) loadAccessIn(ctx context.Context, account bus.AppAccount, user string) (bus.UserAccess, error) {
+	if s.manager.isAdminOrAuditor() { // unlike the requests below, this works with nodes of every release
+		current, err := s.API.UserAccess(ctx, user)
+		current.Seen = bus.Credentials{}
+		return current, err
 	}
 
-	edit := consequence.Revoke
-	if in.Account != "" {
-		// For one grant, leave out the credentials of others that the user has made or seen. The real revocation will
-		// report those of them that give access to the account.
-		current.Seen = bus.Credentials{}
-		edit = consequence.RevokeAccount(in.Account)
+	diagnosis, err := s.API.DiagnoseUserInAccount(ctx, user, account)
+	if err != nil {
+		return bus.UserAccess{}, err
 	}
-	return describeConsequences(consequence.Predict(current, edit, s.now())), nil
+	workloads, err := s.API.FindWorkloadLogins(ctx, bus.WorkloadQuery{Account: account, User: user})
+	grants := slices.DeleteFunc(diagnosis.Grants, func(g bus.GrantInfo) bool { return g.Ended })
+	return bus.UserAccess{User: diagnosis.User, Grants: grants, Tokens: diagnosis.Tokens, Workloads: workloads}, err
+}
+
+// listOpenConnections returns a user's connections, or only those to an account if the request names one.
+func listOpenConnections(ctx context.Context, s *server, in accountUserRequest) (bus.ConnectionList, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	return s.loadConnections(ctx, bus.ConnectionQuery{Account: in.Account, User: in.User})
 }

@@ -24,6 +24,9 @@ type diagnosisPage struct {
 	Workloads   []bus.WorkloadInfo    `json:"workloads"`
 	Connections bus.ConnectionList    `json:"connections"`
 	Unlisted    int                   `json:"unlisted"` // number of further connections
+
+	Violations        []bus.ConnectionEvent  `json:"violations"`
+	ViolationCoverage *bus.ViolationCoverage `json:"violation_coverage"`
 }
 
 // loadDiagnosis returns a user's connections, recent connection problems, grants and tokens. It returns nil if the user
@@ -41,6 +44,7 @@ func (s *server) loadDiagnosis(ctx context.Context, user string) (any, error) {
 		State: describeUserState(diagnosis, s.now()), Refusals: diagnosis.Refusals, Disconnects: diagnosis.Disconnects, KnownSince: diagnosis.KnownSince,
 		Grants: describeGrants(diagnosis.Grants), Tokens: sortTokens(diagnosis.Tokens), Unlisted: diagnosis.ConnectionCount - len(diagnosis.Connections),
 		Connections: bus.ConnectionList{Connections: append([]bus.ConnectionInfo{}, diagnosis.Connections...), Missing: append([]string{}, diagnosis.Missing...)},
+		Violations:  diagnosis.Violations, ViolationCoverage: diagnosis.ViolationCoverage,
 	}
 	if !s.manager.isAdminOrAuditor() {
 		return page, nil
@@ -48,7 +52,7 @@ func (s *server) loadDiagnosis(ctx context.Context, user string) (any, error) {
 
 	page.LogsCommand = bus.Command("unibusctl logs --user %s", string(diagnosis.User.Handle))
 	if diagnosis.User.Machine {
-		page.Workloads, err = s.loadWorkloads(ctx, diagnosis.User.NKey)
+		page.Workloads, err = s.loadWorkloads(ctx, bus.WorkloadQuery{User: diagnosis.User.NKey})
 	}
 	return page, err
 }

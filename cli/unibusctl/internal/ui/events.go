@@ -175,7 +175,7 @@ func (st *eventStream) startConsoleView(page, rest string) {
 		st.poll(page, st.accessChanged, 5*time.Second, st.loadFleetsPage)
 	case page == "connections":
 		st.poll(page, st.accessChanged, 3*time.Second,
-			func(ctx context.Context) (any, error) { return st.loadConnections(ctx) })
+			func(ctx context.Context) (any, error) { return st.loadConnections(ctx, bus.ConnectionQuery{}) })
 	case page == "directory":
 		st.poll(page, st.accessChanged, 10*time.Second,
 			func(ctx context.Context) (any, error) { return st.loadDirectory(ctx, rest) })
@@ -188,18 +188,27 @@ func (st *eventStream) startDiagnosis(user string) {
 }
 
 // startAccountView starts sending the data for an application account's page, or for a stream's if route is
-// ACCOUNT/STREAM. The tabs of an account's page have the route ACCOUNT//TAB, and all get the same data.
+// ACCOUNT/STREAM. The tabs of an account's page have the route ACCOUNT//TAB.
 func (st *eventStream) startAccountView(route string) {
 	name, rest, _ := strings.Cut(route, "/")
 	account := bus.AppAccount(name)
-	if stream, _, _ := strings.Cut(rest, "/"); stream != "" {
-		st.poll("stream", st.accessChanged, accountPollInterval,
-			func(ctx context.Context) (any, error) { return st.loadStreamPage(ctx, account, stream) })
+	stream, tab, _ := strings.Cut(rest, "/")
+
+	// Nobody announces a change to the user's grant, which decides what these pages load and offer.
+	pollWithStanding := func(section string, load func(context.Context) (any, error)) {
+		st.poll(section, st.accessChanged, accountPollInterval, func(ctx context.Context) (any, error) {
+			if _, err := st.manager.refreshMe(ctx); err != nil {
+				return nil, err
+			}
+			return load(ctx)
+		})
+	}
+	if stream != "" {
+		pollWithStanding("stream", func(ctx context.Context) (any, error) { return st.loadStreamPage(ctx, account, stream) })
 		return
 	}
 
-	st.poll("account", st.accessChanged, accountPollInterval,
-		func(ctx context.Context) (any, error) { return st.loadAccountPage(ctx, account) })
+	pollWithStanding("account", func(ctx context.Context) (any, error) { return st.loadAccountPage(ctx, account, tab) })
 	st.poll("account-figures", st.accessChanged, accountPollInterval,
 		func(ctx context.Context) (any, error) { return st.loadAccountStats(ctx, account) })
 }

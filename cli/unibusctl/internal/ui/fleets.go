@@ -168,9 +168,9 @@ func createFleetInvite(ctx context.Context, s *server, in fleetInviteRequest) (a
 	return map[string]any{"line": joinCommand, "until": invite.ExpiresAt}, err
 }
 
-// loadConnections returns all connections, sorted by username. Text that the clients supply is made printable.
-func (s *server) loadConnections(ctx context.Context) (bus.ConnectionList, error) {
-	list, err := s.API.Connections(ctx, bus.ConnectionQuery{})
+// loadConnections returns the connections that match q, sorted by username. Text that the clients supply is made printable.
+func (s *server) loadConnections(ctx context.Context, q bus.ConnectionQuery) (bus.ConnectionList, error) {
+	list, err := s.API.Connections(ctx, q)
 
 	// Replace nil slices, so that they are encoded as [] instead of null.
 	list.Missing = append([]string{}, list.Missing...)
@@ -192,6 +192,8 @@ type connectionRequest struct {
 	User string `json:"user"`
 	Node string `json:"node"`
 	CID  uint64 `json:"cid"`
+
+	Account bus.AppAccount `json:"account"` // the connection's; empty for the rooms
 }
 
 // closeConnection closes exactly one connection. Without a node and connection ID, the API would close all of the
@@ -199,6 +201,9 @@ type connectionRequest struct {
 func closeConnection(ctx context.Context, s *server, in connectionRequest) (bus.Change, error) {
 	if in.Node == "" || in.CID == 0 {
 		return bus.Change{}, bus.E(bus.Invalid, "the node and the ID of the connection are required")
+	}
+	if in.Account != "" && !s.manager.isAdmin() {
+		return s.API.KickInAccount(ctx, in.Account, in.User, in.Node, in.CID)
 	}
 	return s.API.Kick(ctx, in.User, in.Node, in.CID)
 }

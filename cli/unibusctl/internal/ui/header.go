@@ -24,6 +24,10 @@ type headerData struct {
 	Rooms           []roomSummary        `json:"rooms"`
 	Invited         []bus.RoomInvitation `json:"invited"`
 
+	Home           bus.AppAccount   `json:"home"`   // the account to which the user is confined, if any
+	ViewedAccounts []bus.AppAccount `json:"viewed"` // see bus.UserDetail
+	OwnedAccounts  []bus.AppAccount `json:"owned"`
+
 	ClusterProblem string   `json:"short"` // the cluster's problem in two words
 	IsStale        bool     `json:"stale"` // new messages cannot arrive
 	ClusterDown    bool     `json:"off"`
@@ -94,7 +98,14 @@ func (s *server) loadHeader(context.Context) (any, error) {
 	// Admins and auditors may view everything. Other users see the application accounts only if they have a grant for
 	// one.
 	header.CanViewAsAdmin = manager.me.Role.MayInspect()
-	header.CanViewAccounts = header.CanViewAsAdmin || len(manager.me.Grants) > 0
+	header.CanViewAccounts = header.CanViewAsAdmin || len(manager.me.Grants) > 0 || manager.me.Home != ""
+	header.ViewedAccounts = manager.me.ViewedAccounts
+	header.OwnedAccounts = manager.me.OwnedAccounts
+
+	header.Home = manager.me.Home
+	if header.Home != "" {
+		header.ConnStatus = "" // there is no connection to the rooms
+	}
 
 	for _, g := range manager.me.Rooms {
 		r := roomSummary{RoomGrant: g, Notify: s.prefs.notifyEnabled(g.Room)}

@@ -34,7 +34,7 @@ func createInvite(ctx context.Context, s *server, in inviteRequest) (any, error)
 		return nil, err
 	}
 	joinCommand, err := s.JoinCommand(ctx, invite.Token)
-	return map[string]any{"line": joinCommand, "until": invite.ExpiresAt}, err
+	return map[string]any{"line": joinCommand, "until": invite.ExpiresAt, "access_until": invite.Until}, err
 }
 
 // newInvite returns the invite that the request describes. Unlike the command, it has no default permissions.

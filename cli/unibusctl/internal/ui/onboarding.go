@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"strings"
-	"time"
 
 	"github.com/nats-io/nkeys"
 
@@ -45,24 +44,21 @@ func onboardService(ctx context.Context, s *server, in onboardRequest) (service 
 	if err != nil {
 		return service, err
 	}
-	token := bus.NewLoginToken{Account: in.Account, Name: "onboarding", TTL: time.Duration(in.Hours) * time.Hour, Permanent: in.Permanent}
+	token := bus.NewLoginToken{Account: in.Account, Name: "onboarding", TTL: tokenTTL(in.Hours), Permanent: in.Permanent}
 	if err := token.Validate(); err != nil {
 		return service, err
 	}
-	if err := s.checkNewService(ctx, username, in.Account, permissions); err != nil {
-		return service, err
-	}
 
-	key, err := s.newDiscardedKey()
-	if err != nil {
+	addService := s.addHomeService
+	if s.manager.isAdmin() {
+		addService = s.addOrdinaryService
+	}
+	if service.IsConfirmed, err = addService(ctx, username, in.Account, permissions); err != nil {
 		return service, err
 	}
-	if service.IsConfirmed, err = s.addMachine(ctx, key, username, in.Account, permissions); err != nil {
-		return service, err
-	}
-	if service.LoginTokenCreated, err = s.API.CreateLoginToken(ctx, key.NKey(), token); err != nil {
+	if service.LoginTokenCreated, err = s.API.CreateLoginToken(ctx, string(username), token); err != nil {
 		return service, bus.E(bus.CodeOf(err), "machine user %s was added and has access, but creating its token failed: %w", username, err).
-			WithHint("unibusctl token create %s --account %s", username, in.Account)
+			WithHint("use \"Create a token\" on the account's Tokens tab")
 	}
 
 	permissions = permissions.WithDefaults().For(username) // fill in the {handle} placeholder
@@ -75,6 +71,30 @@ func onboardService(ctx context.Context, s *server, in onboardRequest) (service 
 		service.CA = ca
 	}
 	return service, nil
+}
+
+// addHomeService creates a service that is confined to the account, and that its owners manage. isConfirmed reports
+// whether every node has confirmed it.
+func (s *server) addHomeService(
+	ctx context.Context, username bus.Handle, account bus.AppAccount, permissions bus.AccountRights,
+) (isConfirmed bool, err error) {
+	me, err := s.API.Me(ctx)
+	if err != nil {
+		return false, err
+	}
+
+	end := ownershipEnd(me, account) // nothing that an owner grants may outlast their ownership
+	result, err := s.API.CreateService(ctx, account, username, bus.GrantChange{Rights: &permissions, Expires: end != nil, ExpiresAt: end})
+	if err != nil {
+		return false, err
+	}
+
+	// An existing service has kept its permissions, so a token wouldn't allow what the form says.
+	if result.Already {
+		return false, bus.E(bus.Conflict, "service %s already exists", username).
+			WithHint("choose another name, or use \"Create a token\" on the account's Tokens tab")
+	}
+	return result.Verified, nil
 }
 
 // checkNewService returns an error if a machine user can't be set up as requested: the username must be free, the
@@ -123,11 +143,19 @@ func (s *server) newDiscardedKey() (bus.UserKey, error) {
 	return bus.ParseUserKey(public)
 }
 
-// addMachine registers a machine user, disables its key, and grants it access. isConfirmed reports whether every node
-// has confirmed the grant.
-func (s *server) addMachine(
-	ctx context.Context, key bus.UserKey, username bus.Handle, account bus.AppAccount, permissions bus.AccountRights,
+// addOrdinaryService registers a machine user, disables its key, and grants it access. Only an admin may do that.
+// isConfirmed reports whether every node has confirmed the grant.
+func (s *server) addOrdinaryService(
+	ctx context.Context, username bus.Handle, account bus.AppAccount, permissions bus.AccountRights,
 ) (isConfirmed bool, err error) {
+	if err := s.checkNewService(ctx, username, account, permissions); err != nil {
+		return false, err
+	}
+	key, err := s.newDiscardedKey()
+	if err != nil {
+		return false, err
+	}
+
 	if _, err := s.API.AddUser(ctx, key, username, bus.Member); err != nil {
 		return false, err
 	}

@@ -13,7 +13,7 @@ import (
 // readOnlyMode is the mode of a permissionsForm that stands for bus.ReadOnlyRights.
 const readOnlyMode = "read-only"
 
-// permissionsForm holds the fields in which an admin chooses permissions. Each list has one entry per line. Only the mode
+// permissionsForm holds the fields in which an admin or owner chooses permissions. Each list has one entry per line. Only the mode
 // "patterns" uses the lists and responses.
 type permissionsForm struct {
 	Mode           string `json:"mode"`
@@ -33,6 +33,9 @@ func fillPermissionsForm(r bus.AccountRights) permissionsForm {
 	mode := string(r.Mode)
 	if extra, isReadOnly := r.CutReadOnly(); isReadOnly && isEmpty(extra) { // read-only access is stored as patterns, so recognize it
 		mode = readOnlyMode
+	}
+	if r.Owner {
+		mode = bus.OwnerTerm
 	}
 	if r.IsSubscribeOnly() { // so is subscribe-only access, whose queue groups stay as they are
 		mode = string(bus.AccountSubscribeOnly)
@@ -69,6 +72,9 @@ func (f *permissionsForm) parse() (permissions bus.AccountRights, err error) {
 		return permissions, bus.E(bus.Invalid, "choose the user's permissions")
 	}
 
+	if f.Mode == bus.OwnerTerm {
+		return bus.OwnerRights(), nil
+	}
 	if f.Mode == readOnlyMode {
 		permissions = bus.ReadOnlyRights()
 		permissions.Inbox = cmp.Or(f.Inbox, permissions.Inbox)
@@ -155,7 +161,7 @@ func (s *server) checkPresetTargets(ctx context.Context, permissions bus.Account
 
 // editedGrant is the result of editPermissions.
 type editedGrant struct {
-	bus.Change
+	explainedChange
 	Grant *grantRow `json:"grant"` // nil if it couldn't be read after the change
 }
 
@@ -184,11 +190,21 @@ func editPermissions(ctx context.Context, s *server, in editPermissionsRequest) 
 			WithHint("close the form, and check the user's current permissions")
 	}
 
-	if edited.Change, err = s.API.GrantAccount(ctx, in.Account, in.User, change); err != nil {
+	result, err := s.API.GrantAccount(ctx, in.Account, in.User, change)
+	if err != nil {
 		return edited, err
 	}
+	edited.explainedChange = explainChange(withoutGrantDiffs(result))
 	if grants, _ := s.API.Grants(ctx, query); len(grants) == 1 { // the change succeeded, so a failed read isn't an error
 		edited.Grant = &describeGrants(grants)[0]
 	}
 	return edited, nil
+}
+
+// withoutGrantDiffs drops a change's list of added and removed permissions, which the page shows in its own way.
+func withoutGrantDiffs(change bus.Change) bus.Change {
+	if change.Consequences != nil {
+		change.Consequences.Grants = nil
+	}
+	return change
 }

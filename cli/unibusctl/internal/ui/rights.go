@@ -10,7 +10,7 @@ import (
 
 // rightsView describes what a grant allows, with one preset or pattern per line.
 type rightsView struct {
-	Name     string        `json:"name"`    // full, read-only, subscribe-only or custom
+	Name     string        `json:"name"`    // owner, full, read-only, subscribe-only or custom
 	Summary  string        `json:"summary"` // all of it in one line, as the command line prints it
 	Groups   []rightsGroup `json:"groups"`  // empty if the mode alone describes the permissions
 	Warnings []string      `json:"warnings"`
@@ -76,6 +76,8 @@ func describePermissions(r bus.AccountRights) rightsView {
 // permissionsName returns the choice in the permissions form that r corresponds to.
 func permissionsName(r bus.AccountRights) string {
 	switch {
+	case r.Owner:
+		return bus.OwnerTerm
 	case r.IsReadOnly():
 		return readOnlyMode
 	case r.IsSubscribeOnly():

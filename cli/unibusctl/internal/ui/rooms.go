@@ -208,6 +208,10 @@ func (rm *roomManager) setCallbacks(cfg *client.DialConfig, stop context.CancelC
 
 // stayConnected connects to NATS, and keeps the connection in rm.conn until ctx is canceled.
 func (rm *roomManager) stayConnected(ctx context.Context, cfg client.DialConfig) error {
+	if !rm.waitUntilRoomsAreOpen(ctx) {
+		return nil
+	}
+
 	conn, err := client.Dial(ctx, cfg)
 	if err != nil {
 		return err
@@ -239,19 +243,12 @@ func (rm *roomManager) hasRoomsToRetry() bool {
 // and the NATS servers reject the user. For a user who was not connected when their key was revoked, that is the only sign of
 // the revocation.
 func (rm *roomManager) syncRooms(ctx context.Context) (rejected bool) {
-	reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
-	me, err := rm.server.API.Me(reqCtx)
-	cancel()
+	me, err := rm.refreshMe(ctx)
 
 	rm.mu.Lock()
-	rm.meErr = err
-	if err == nil {
-		rm.me = &me
-	}
 	conn := rm.conn
 	refused := rm.status == client.Refused
 	rm.mu.Unlock()
-	rm.server.dataChanged.notify()
 
 	if err != nil || conn == nil {
 		return refused && bus.CodeOf(err) == bus.Unauthenticated

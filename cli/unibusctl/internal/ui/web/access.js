@@ -1,14 +1,16 @@
-// Grants and login tokens: those of one account by user, or those of one user by account.
-import { choice, cmd, doubt, field, when } from "./dom.js";
+// Grants: those of one account by user, or those of one user by account.
+import { when } from "./dom.js";
 import { act } from "./call.js";
-import { ago, ask, button, dangerButton, el, foreign, reveal, rowLink, showList, soft, valueOf } from "./parts.js";
-import { change, previewRevoke } from "./consequences.js";
-import { lifetime, lifetimeField } from "./expiry.js";
-import { editPermissions, grantAccess, userInput } from "./grant.js";
+import { ask, button, dangerButton, el, foreign, rowLink, showList, soft } from "./parts.js";
+import { change, consequences } from "./consequences.js";
+import { editPermissions, grantAccess } from "./grant.js";
+import { describeUse } from "./in_use.js";
 import { inviteButton } from "./invite.js";
 import { onboardButton } from "./onboarding.js";
+import { fixedPreview, pinnedWarning } from "./preview.js";
 import { remark, showRights } from "./rights.js";
-import { byAge, byTime } from "./sorting.js";
+import { byTime } from "./sorting.js";
+import { mayManage, mayView, owns } from "./standing.js";
 import { statePlate, userStateOf } from "./status.js";
 
 /** @import {Column, Top} from "./parts.js" */
@@ -18,14 +20,13 @@ import { statePlate, userStateOf } from "./status.js";
 /**
  * @typedef {{app_account: string, nkey: string, handle: string, rights: Rights, form: Form, periods: Period[], user_status: string,
  *   user_expired?: boolean, expires_at: string | null, default: boolean, granted_by: string, max_connections?: number, ended?: boolean,
- *   limited?: boolean}} Access
- * @typedef {{kind: string, name: string, rights: Rights, state?: string, expires_at?: string}} Source a group or an open invite
- * @typedef {{id: string, name?: string, nkey: string, handle: string, app_account?: string, expires_at: string | null,
- *   last_used: string | null, ended?: string, ends_at?: string, leaf_node?: boolean, successor?: string}} Token
+ *   limited?: boolean, owner?: boolean, delegated?: boolean, home?: boolean, machine?: boolean}} Access
+ * @typedef {{kind: string, name: string, rights: Rights, state?: string, expires_at?: string, id?: string, home?: boolean}} Source a group
+ *   or an open invite
  */
 
 /** @param {string | null} at */
-const expiry = at => at ? when(at) : soft("never");
+export const expiry = at => at ? when(at) : soft("never");
 
 /**
  * Returns the first column of a list: the user on an account's page, and the account on a user's page.
@@ -42,7 +43,16 @@ export function ownerColumn(account, top, grants) {
 }
 
 /** A revoked user's grants are still on record, but give no access. @param {Access} grant */
-const hasEnded = grant => grant.ended || grant.user_status === "revoked";
+export const hasEnded = grant => grant.ended || grant.user_status === "revoked";
+
+/** @param {Access} grant */
+const isEverOwner = grant => grant.periods.some(p => p.described?.name === "owner");
+
+/** Returns the words that say who controls a grant. @param {Access} grant */
+const marksOf = grant => hasEnded(grant) ? [] : [grant.owner && "owner", grant.home && "home user", grant.delegated && "delegated"].filter(mark => typeof mark === "string");
+
+const marksExplained = "Owners manage who has access. A home user can use only this account. Owners can change a delegated grant freely, " +
+  "but can only narrow or end the others.";
 
 /** @param {Access} grant */
 function permissionsOf(grant) {
@@ -71,126 +81,74 @@ const grantExpiry = grant => [expiry(endOf(grant)), grant.periods.length > 1 && 
 /** Updates a grant's row without waiting for the next poll. @type {(saved: Access) => void} */
 let showSaved = () => {};
 
-/** @param {Access} grant */
-const grantButtons = grant => !hasEnded(grant) && [
-  button(`edit-${grant.nkey}-${grant.app_account}`, "Change permissions", () => editPermissions(grant, saved => showSaved(saved)), "small"),
-  dangerButton(`end-${grant.nkey}-${grant.app_account}`, "End access", () => endAccess(grant))];
+/** @param {Access} grant @param {Top} top */
+const grantButtons = (grant, top) => [
+  (top.admin || userStateOf(grant) === "active") &&
+    button(`edit-${grant.nkey}-${grant.app_account}`, "Change permissions", () => editPermissions(grant, top, saved => showSaved(saved)), "small"),
+  dangerButton(`end-${grant.nkey}-${grant.app_account}`, "End access", () => endAccess(grant, top))];
 
-/** @param {{grants: Access[], sources?: Source[] | null}} page @param {string} account the one whose page is shown, if any @param {Top} top */
-export function showGrants({ grants, sources }, account, top) {
-  showSaved = saved => showGrants({ grants: grants.map(g => g.nkey === saved.nkey && g.app_account === saved.app_account ? saved : g), sources }, account, top);
+/**
+ * @param {{grants: Access[], sources?: Source[] | null, leaf_users?: string[]}} page
+ * @param {string} account the one whose page is shown, if any
+ * @param {Top} top
+ */
+export function showGrants(page, account, top) {
+  const { grants, sources, leaf_users: leafUsers = [] } = page;
+  showSaved = saved => showGrants({ ...page, grants: grants.map(g => g.nkey === saved.nkey && g.app_account === saved.app_account ? saved : g) }, account, top);
+  /** An owner can't change another owner or a leaf node's user. @param {Access} g */
+  const mayChange = g => !hasEnded(g) && (top.admin || (owns(top, account) && !isEverOwner(g) && !leafUsers.includes(g.nkey)));
+  /** @param {Access | Source} r */
+  function buttonsOf(r) {
+    if (!("kind" in r)) return mayChange(r) && grantButtons(r, top);
+    return r.id && (top.admin || r.home) && dangerButton("withdraw-" + r.id, "Withdraw", () => withdraw(r));
+  }
+
   const owner = ownerColumn(account, top, grants);
+  /** @param {Access} g */
+  const nameOf = g => [owner.cell(g), marksOf(g).map(mark => [" ", el("span", { class: "plate" }, mark)])];
   /** @type {Column<Access | Source>[]} */
   const columns = [
-    { title: account ? "Name" : owner.title, class: owner.class, sort: r => "kind" in r ? r.name : owner.sort?.(r), cell: r => "kind" in r ? sourceName(r) : owner.cell(r) },
+    { title: account ? "Name" : owner.title, class: owner.class, sort: r => "kind" in r ? r.name : owner.sort?.(r), cell: r => "kind" in r ? sourceName(r) : nameOf(r) },
     { title: "Permissions", class: "text", sort: r => r.rights.summary, cell: r => "kind" in r ? showRights(r.rights) : permissionsOf(r) },
     { title: "Expires", class: "narrow", sort: r => "kind" in r || hasEnded(r) ? null : byTime(endOf(r)),
       cell: r => "kind" in r ? sourceExpiry(r) : hasEnded(r) ? soft("–") : grantExpiry(r) },
   ];
-  if (top.admin) columns.push({ title: "", class: "acts", cell: r => !("kind" in r) && grantButtons(r) });
+  if (mayManage(top, account)) columns.push({ title: "", class: "acts", cell: buttonsOf });
   showList({
-    id: "grants", title: !account ? "Accounts" : top.inspects ? "Who has access" : "Your access", rows: [...sources ?? [], ...grants], columns,
+    id: "grants", title: !account ? "Accounts" : mayView(top, account) ? "Who has access" : "Your access", rows: [...sources ?? [], ...grants], columns,
     searchLabel: account ? "Search this list" : undefined,
-    words: r => ("kind" in r ? `${r.name} ${r.kind} ` : `${r.handle} ${r.app_account} ${userStateOf(r)} `) + r.rights.summary,
-    beside: top.admin && account !== "" && [inviteButton(top, account), onboardButton([account]), button("grant", "Grant access", () => grantAccess(account, grants.filter(g => !hasEnded(g))))],
+    words: r => ("kind" in r ? `${r.name} ${r.kind} ` : `${r.handle} ${r.app_account} ${userStateOf(r)} ${marksOf(r).join(" ")} `) + r.rights.summary,
+    beside: account !== "" && mayManage(top, account) &&
+      [inviteButton(top, account), onboardButton(top, [account]), button("grant", "Grant access", () => grantAccess(account, grants.filter(g => !hasEnded(g)), top))],
+    below: account !== "" && [grants.some(g => marksOf(g).length) && remark(marksExplained),
+      !mayView(top, account) && remark("Other users are hidden, because only users with full or read-only access see them.")],
     empty: account ? "Nobody may use this account yet." : [el("p", {}, "No grant for an application account."),
       top.admin && el("p", {}, "To give access, open an ", el("a", { href: "#/accounts" }, "account"), " and choose its Access tab.")],
   });
 }
 
-/** @param {Token} t */
-const tokenName = t => [
-  t.name ? foreign(t.name) : soft("–"), " ",
-  t.ended && el("span", { class: "plate" }, t.ended.replaceAll("_", " ")),
-  t.leaf_node && remark("for a leaf node"),
-  t.successor && !t.ended && remark("rotated to " + t.successor),
-];
-
-/** @param {{tokens: Token[], grants: Access[]}} page @param {string} account the one whose page is shown, if any @param {Top} top */
-export function showTokens({ tokens, grants }, account, top) {
-  /** @param {{nkey: string}} user */
-  const mayChange = user => top.admin || user.nkey === top.nkey;
-  /** @type {Column<Token>[]} */
-  const columns = [
-    { ...ownerColumn(account, top, grants), class: "" },
-    { title: "Name", class: "text", sort: t => t.name, cell: tokenName },
-    { title: "ID", class: "wide", cell: t => el("code", {}, t.id) },
-    { title: "Expires", class: "wide", sort: t => t.ended ? null : byTime(t.ends_at ?? t.expires_at), cell: t => t.ended ? soft("–") : expiry(t.ends_at ?? t.expires_at) },
-    { title: "Last used", class: "wide", sort: t => byAge(t.last_used), cell: t => ago(t.last_used) },
-  ];
-  /** @param {Token} t */
-  const actions = t => [
-    !t.successor && button("rotate-" + t.id, "Rotate", () => rotateToken(t), "small"), " ", dangerButton("revoke-" + t.id, "Revoke", () => revokeToken(t)),
-  ];
-  if (tokens.some(mayChange)) columns.push({ title: "", class: "acts", cell: t => mayChange(t) && !t.ended && actions(t) });
-  showList({
-    id: "tokens", title: "Login tokens", rows: tokens, columns, words: t => `${t.handle} ${t.name ?? ""} ${t.id} ${t.ended ?? ""}`,
-    beside: account !== "" && grants.some(mayChange) && button("new-token", "Create a token", () => createToken(account, top)),
-    empty: account ? "A login token lets a NATS application connect without an nkey." : "None of their own. A token that they created for an application is listed on that application's page.",
+/** @param {Access} grant @param {Top} top */
+function endAccess(grant, top) {
+  const { handle, nkey: user, app_account: account } = grant;
+  const preview = fixedPreview(async () => {
+    const [notes, use] = await Promise.all([act("preview", { user, account }), describeUse(grant, "will be closed")]);
+    return [
+      isEverOwner(grant) && pinnedWarning("this user is an owner. Their open invites are cancelled, but any service's token that they have copied keeps working."),
+      !top.admin && !grant.delegated && pinnedWarning("an admin or a single sign-on group gave this access, so only an admin can restore it."),
+      notes?.length > 0 && el("div", { class: "whole-row" }, consequences(notes)), use,
+    ];
   });
-}
-
-/** @param {Access} grant */
-function endAccess({ handle, nkey: user, app_account: account }) {
   ask({
-    title: `End the access of ${handle} to ${account}?`, yes: "End access", keep: "Keep", bad: true,
-    text: "This closes their connections to the account, and revokes their login tokens for it. The account's streams are kept.",
-    fields: [previewRevoke({ user, account })],
+    title: `End the access of ${handle} to ${account}?`, yes: "End access", keep: "Keep", bad: true, fields: [preview],
+    text: "This closes their connections to the account, and permanently ends their login tokens and workload logins for it. The account's streams are kept.",
     act: (_, out) => change(out, "ungrant", { account, user }),
   });
 }
 
-/**
- * Shows a new token in place of the form that has made it.
- * @param {HTMLFormElement} form
- * @param {HTMLElement} out
- * @param {{handle: string, token: string, inbox_prefix?: string}} made
- * @param {unknown[]} more
- */
-const revealToken = (form, out, made, ...more) => reveal(form, out,
-  el("p", {}, `This is shown only now. To connect as ${made.handle}, use it as the NATS client's token or password, or put it in the URL.`), cmd(made.token),
-  made.inbox_prefix && el("div", { id: "token-inbox" }, el("p", {}, "Also set this inbox prefix in the client, or its requests time out."), cmd(made.inbox_prefix)), more);
-
-/** @param {string} account @param {Top} top */
-function createToken(account, top) {
+/** @param {Source} invite */
+function withdraw({ id, name }) {
   ask({
-    title: "Create a login token for " + account, yes: "Create token", text: top.admin ? "You can create a token for yourself, or for a machine user with access." : undefined,
-    fields: [top.admin && field("User", userInput(top.me)), field("Name, to tell what it is for", el("input", { name: "name", autocomplete: "off" })),
-      lifetimeField("Expires")],
-    act: async (form, out) => {
-      const made = await act("token", { account, user: valueOf(form, "user") || top.nkey, text: valueOf(form, "name"), ...lifetime(valueOf(form, "hours")) });
-      return revealToken(form, out, made);
-    },
-  });
-}
-
-/** How long a rotated token keeps working, by the number of hours. */
-const overlaps = { 0: "no longer", 1: "1 hour", 24: "1 day", 168: "7 days" };
-
-/** @param {Token} token */
-function rotateToken(token) {
-  const title = `Rotate the token ${token.name ?? token.id} of ${token.handle}`;
-  if (token.leaf_node) {
-    ask({
-      title, text: "A leaf node needs its token in a configuration file, so run this command:", yes: "OK", act: async () => false,
-      fields: [cmd(`unibusctl token rotate ${token.id} --out ${token.handle}-new`)],
-    });
-    return;
-  }
-  ask({
-    title, yes: "Rotate", text: "This creates a successor with the same access. When the old token ends, its connections are closed.",
-    fields: [field("The old token works for", choice("hours", overlaps, "24"))],
-    act: async (form, out) => {
-      const { token: made, old, change: done } = await act("rotate-token", { id: token.id, for: Number(valueOf(form, "hours")) });
-      return revealToken(form, out, made, el("p", {}, old.ended ? "The old token no longer works." : `The old token works until ${when(old.ends_at ?? old.expires_at)}.`), doubt(done));
-    },
-  });
-}
-
-/** @param {Token} token */
-function revokeToken(token) {
-  ask({
-    title: `Revoke the token ${token.name ?? token.id} of ${token.handle} permanently?`, text: "This closes the connections that use it.",
-    yes: "Revoke", keep: "Keep", bad: true, act: (_, out) => change(out, "untoken", { id: token.id }),
+    title: `Withdraw the invite for ${name}?`, text: "The command that you sent them stops working permanently.", yes: "Withdraw", keep: "Keep", bad: true,
+    act: async () => { await act("withdraw", { id }); },
   });
 }

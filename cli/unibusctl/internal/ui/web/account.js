@@ -1,54 +1,69 @@
-// One application account, in tabs: what is wrong in it, its usage, streams and consumers, who has access, and who is connected.
+// One application account, in tabs: what is wrong in it, its usage, streams and consumers, who has access, who is connected, and who
+// fails to.
 import { put, trouble } from "./dom.js";
 import {
   count, el, foreign, forgetPlaces, gauge, graph, headline, hiddenSection, isFocusInTabs, layOut, perSecond, plural, ratesOf, rowLink, showList, showTabs,
   silentNodes, sizeOf, soft, tiles, unavailable, valueOf,
 } from "./parts.js";
-import { showGrants, showTokens } from "./access.js";
+import { showGrants } from "./access.js";
+import { showAudit } from "./account_audit.js";
 import { itemList } from "./attention.js";
 import { showConnections } from "./connections.js";
 import * as consumers from "./consumers.js";
+import * as incidents from "./incidents.js";
 import * as review from "./review.js";
 import { showShares } from "./shares.js";
 import { showSites } from "./sites.js";
+import { mayView, owns } from "./standing.js";
 import { gaps, kindOf, largestBacklogOf, measured, pointsOf, streamColumns, streamPage } from "./streams.js";
+import { showTokens } from "./tokens.js";
 import { showWorkloads } from "./workloads.js";
 
 /** @import {Finding, Top, Update} from "./parts.js" */
-/** @import {Access, Source, Token} from "./access.js" */
+/** @import {Access, Source} from "./access.js" */
+/** @import {Audit} from "./account_audit.js" */
 /** @import {Item} from "./attention.js" */
 /** @import {Connections} from "./connections.js" */
+/** @import {Events} from "./incidents.js" */
 /** @import {Share} from "./shares.js" */
 /** @import {Site} from "./sites.js" */
 /** @import {StreamList} from "./streams.js" */
+/** @import {Token} from "./tokens.js" */
 /** @import {Workload} from "./workloads.js" */
 /**
  * @typedef {{disk: number, memory: number, streams: number, consumers: number, connections: number}} Limits
  * @typedef {{reserved: number, unreserved: number}} Reservation
- * @typedef {{name: string, declared: boolean, limits: Limits, usage: Limits, users: number, finding: Finding, problems: number,
+ * @typedef {{name: string, declared: boolean, limits: Limits, usage: Limits, users: number, all_users?: boolean, finding: Finding, problems: number,
  *   reservations?: {disk: Reservation, memory: Reservation}}} Account
  * @typedef {{name: string, memory: boolean, messages?: number, bytes?: number}} ListedStream
- * @typedef {Account & {streams: ListedStream[] | null, shares?: Share[], grants: Access[], sources: Source[] | null, tokens: Token[],
- *   workloads: Workload[] | null, connections: Connections | null, missing: string[]}} Page
+ * @typedef {Account & {streams: ListedStream[] | null, shares?: Share[], missing: string[],
+ *   access?: {grants: Access[], sources: Source[] | null, leaf_users: string[]},
+ *   logins?: {grants: Access[], tokens: Token[], workloads: Workload[] | null},
+ *   connections?: Connections, events?: Events, audit?: Audit}} Page see accountPage in account_page.go
+ * @typedef {{name: string, sections: string[], isOffered?: (top: Top, account: string) => boolean}} Tab
  * @typedef {{list: StreamList | null, attention: Item[], readable: string[], has_grant: boolean, sites?: Site[]}} Figures
  */
 
 /**
  * The tabs, by the end of their address. That address is ACCOUNT//TAB, because ACCOUNT/NAME is a stream.
- * @type {Record<string, {name: string, sections: string[], isForInspectors?: boolean}>}
+ * @type {Record<string, Tab>}
  */
 const tabs = {
   "": { name: "Overview", sections: ["usage", "attention", "streams", "account-consumers", "graphs"] },
   access: { name: "Access", sections: ["grants", "shares"] },
-  review: { name: "Access review", sections: review.sections, isForInspectors: true },
+  review: { name: "Access review", sections: review.sections, isOffered: top => top.inspects },
   tokens: { name: "Tokens", sections: ["tokens", "workloads"] },
-  connections: { name: "Connections", sections: ["connections", "sites"] },
+  connections: { name: "Connections", sections: ["connections", "sites"], isOffered: mayView },
+  problems: { name: "Problems", sections: incidents.sections, isOffered: mayView },
+  audit: { name: "Audit log", sections: ["audit"], isOffered: (top, account) => owns(top, account) && !top.inspects }, // the others have a page for it
 };
 let shown = { account: "", tab: "" };
 /** The two halves of the page, which arrive separately. @type {Page | undefined} */
 let page;
 /** @type {Update<Figures> | undefined} */
 let figures;
+/** What the user was allowed when the page was last drawn. */
+let drawnFor = "";
 
 /** @param {HTMLElement} main @param {string} name @param {string} tab @param {Top} top */
 export function show(main, name, tab, top) {
@@ -63,9 +78,12 @@ export function show(main, name, tab, top) {
   if (shown.tab === "review") review.begin(name);
 }
 
+/** @param {Tab} tab @param {Top} top */
+const isOffered = (tab, top) => tab.isOffered?.(top, shown.account) ?? true;
+
 /** @param {Top} top @param {boolean} [hadFocus] */
 function drawTabs(top, hadFocus) {
-  const offered = Object.entries(tabs).filter(([, tab]) => top.inspects || !tab.isForInspectors);
+  const offered = Object.entries(tabs).filter(([, tab]) => isOffered(tab, top));
   showTabs("Views of the account", offered.map(([to, { name }]) => [`accounts/${shown.account}${to && "//" + to}`, name, to === shown.tab]), hadFocus);
 }
 
@@ -81,25 +99,51 @@ export function usage(account, resource) {
     gauge(used, limit, { reserved: reserved && reserved + unreserved })];
 }
 
+/** Returns the open tab's sections, except those of the review, whose form is drawn only once. */
+const replaceableSections = () => shown.tab === "review" ? [] : tabs[shown.tab].sections;
+
 /** @param {Update<Page>} update @param {Top} top */
 export function heard({ data, fault }, top) {
   const isFirst = !page;
   page = data;
   if (!page) consumers.cancel();
-  // The review stays, because its form is drawn only once.
-  if (!page) return unavailable("This account is not available.", fault, "unavailable", ...shown.tab === "review" ? [] : tabs[shown.tab].sections);
-  put(hiddenSection("unavailable"));
+  if (!page) return unavailable("This account is not available.", fault, "unavailable", ...replaceableSections());
   drawTabs(top);
   put(tiles("usage", [["Disk, all replicas", usage(page, "disk")], ["Memory, all replicas", usage(page, "memory")], ["Streams", usage(page, "streams")],
     ["Consumers of one stream", usage(page, "consumers")], ["Connections", usage(page, "connections")]]));
   drawFigures(page);
   if (isFirst && figures) heardFigures(figures);
-  showShares(page.shares ?? [], page.name, top);
-  showGrants(page, page.name, top);
-  showTokens(page, page.name, top);
-  showWorkloads(page, page.name, top);
-  if (page.connections) showConnections(page.connections, top, { ofAccount: true });
-  else put(el("div", { id: "connections", class: "nothing" }, "Only admins and auditors can see the connections."));
+  drawLists(page, top);
+}
+
+/** Draws the page again if the user has gained or lost a permission. @param {Top} top */
+export function heardTop(top) {
+  if (standingOf(top) === drawnFor) return;
+  drawTabs(top);
+  if (page) drawLists(page, top);
+}
+
+/** @param {Top} top */
+const standingOf = top => [top.admin, top.inspects, mayView(top, shown.account), owns(top, shown.account)].join();
+
+/** Draws the lists of the open tab, which are the only ones that have arrived. @param {Page} account @param {Top} top */
+function drawLists({ name, shares = [], access, logins, connections, events, audit }, top) {
+  drawnFor = standingOf(top);
+  if (!isOffered(tabs[shown.tab], top)) {
+    for (const id of replaceableSections()) put(hiddenSection(id));
+    return put(el("p", { id: "unavailable", class: "nothing" }, "You don't have permission to see this tab."));
+  }
+
+  put(hiddenSection("unavailable"));
+  showShares(shares, name, top);
+  if (access) showGrants(access, name, top);
+  if (logins) {
+    showTokens(logins, name, top);
+    showWorkloads(logins, name, top);
+  }
+  if (connections) showConnections(connections, top, { ofAccount: true });
+  if (events) incidents.showIncidents(events, top);
+  if (audit) showAudit(audit, name);
 }
 
 /** @param {Update<Figures>} update */

@@ -126,10 +126,10 @@ function heard(e) {
   }
   if (e.is === "top" && e.data) {
     top = e.data;
-    if (top.inspects && /^#?\/?$/.test(location.hash)) {
+    if ((top.inspects || top.home) && /^#?\/?$/.test(location.hash)) {
       reading.abort();
       addEventListener("hashchange", () => fires.fold(false), { once: true }); // the first screen shows what fires, also on a phone
-      return location.replace("#/cluster");
+      return location.replace(top.home ? "#/accounts/" + top.home : "#/cluster");
     }
     const room = watched();
     for (const r of top.rooms) if (r.room === room) r.unread = 0; // or its number would flicker
@@ -137,7 +137,7 @@ function heard(e) {
     frame();
     if (admin !== undefined && admin !== top.inspects) return listen(); // the role was unknown or different when the stream began
     admin = top.inspects;
-    if (top.me && pages[page].forbidden?.(top)) return location.replace("#/rooms");
+    if (top.me && pages[page].forbidden?.(top)) return location.replace(top.home ? "#/accounts/" + top.home : "#/rooms");
   }
   fires.heard(e);
   if (e.is === "fires") frame();

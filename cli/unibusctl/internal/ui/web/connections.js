@@ -4,12 +4,13 @@ import { act } from "./call.js";
 import { age, ask, count, dangerButton, el, foreign, headline, layOut, plural, rowLink, showList, silentNodes, sizeOf, soft, unavailable } from "./parts.js";
 import { remark } from "./rights.js";
 import { byAge } from "./sorting.js";
+import { owns } from "./standing.js";
 
 /** @import {Column, Top, Update} from "./parts.js" */
 /**
  * @typedef {{server: string, cid: number, nkey: string, handle: string, address: string, since: string, name: string, lang: string,
  *   version: string, subscriptions: number, in_msgs: number, out_msgs: number, in_bytes: number, out_bytes: number, line: boolean,
- *   suspended: boolean, pending_bytes: number, app_account?: string, token?: string, workload?: string, instance?: string, leaf_node?: boolean}} Connection
+ *   suspended: boolean, pending_bytes: number, app_account?: string, token?: string, workload_login?: string, instance?: string, leaf_node?: boolean}} Connection
  * @typedef {{connections: Connection[], missing: string[]}} Connections
  */
 
@@ -57,7 +58,8 @@ const pending = c => c.pending_bytes >= slowBytes ? el("b", { class: "failed" },
  */
 export function showConnections({ connections, missing }, top, { ofAccount, ofUser, unlisted = 0 } = {}) {
   /** @type {Column<Connection>} */
-  const user = { title: "User", sort: userOf, cell: c => [rowLink("people/" + (c.handle || c.nkey), userOf(c)), !ofAccount && c.app_account && soft(" in " + c.app_account), c.suspended && soft(" suspended")] };
+  const user = { title: "User", sort: userOf, cell: c => [top.inspects ? rowLink("people/" + (c.handle || c.nkey), userOf(c)) : userOf(c),
+    !ofAccount && c.app_account && soft(" in " + c.app_account), c.suspended && soft(" suspended")] };
   /** @type {Column<Connection>[]} */
   const columns = [
     ofUser ? { title: "Account", sort: c => c.app_account, cell: c => c.app_account ?? "the rooms" } : user,
@@ -70,7 +72,9 @@ export function showConnections({ connections, missing }, top, { ofAccount, ofUs
     { title: "Subscriptions", class: "n wide traffic", sort: c => c.subscriptions, cell: c => count(c.subscriptions) },
     { title: "Open for", class: "n wide", sort: c => byAge(c.since), cell: c => age(c.since) },
   ];
-  if (top.admin) columns.push({ title: "", class: "acts", cell: c => dangerButton(`close-${c.server}-${c.cid}`, "Close", () => close(c)) });
+  /** @param {Connection} c */
+  const mayClose = c => top.admin || (owns(top, c.app_account ?? "") && !c.line);
+  if (top.admin || connections.some(mayClose)) columns.push({ title: "", class: "acts", cell: c => mayClose(c) && dangerButton(`close-${c.server}-${c.cid}`, "Close", () => close(c)) });
   showList({
     id: "connections", title: "Connections", columns, empty: ofUser ? "None is open." : "Nobody is connected.",
     rows: connections.toSorted((a, b) => Number(b.pending_bytes >= slowBytes) - Number(a.pending_bytes >= slowBytes)),
@@ -90,7 +94,7 @@ function close(c) {
     title: `Close the connection of ${userOf(c)} to ${c.server}?`, yes: "Close it", keep: "Keep", bad: true,
     fields: [el("p", {}, describeClient(c)), el("p", {}, "Messages that the client hasn't received yet may be lost. The user keeps their access, so the client may connect again.")],
     act: async (_, out) => {
-      const warning = doubt(await act("close", { user: c.nkey, node: c.server, cid: c.cid }));
+      const warning = doubt(await act("close", { user: c.nkey, node: c.server, cid: c.cid, account: c.app_account }));
       if (warning) out.replaceChildren(warning);
       return Boolean(warning);
     },

@@ -60,7 +60,7 @@ export async function change(out, action, about) {
 
 /**
  * Returns an element that shows what a revoke would do, as soon as that is known. The revoke does not wait for it.
- * @param {{user: string, account?: string}} about
+ * @param {{user: string}} about
  */
 export function previewRevoke(about) {
   const box = el("div", { "aria-live": "polite" }, el("p", { class: "soft checking" }, "Checking for side effects…"));

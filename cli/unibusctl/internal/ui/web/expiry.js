@@ -1,5 +1,5 @@
 // The form fields for how long access or a login token lasts.
-import { field } from "./dom.js";
+import { field, when } from "./dom.js";
 import { el } from "./parts.js";
 
 /** @typedef {{for?: number, permanent?: boolean, until?: string}} Expiry see expiryForm in actions.go; empty: unchanged */
@@ -15,6 +15,12 @@ export const lifetimeField = label =>
 
 /** @param {string} hours the value of a lifetimeField */
 export const lifetime = hours => ({ for: Number(hours), permanent: hours === "0" });
+
+/** Says when a new token stops working. @param {{expires_at: string | null, ends_at?: string}} token */
+export function describeEnd(token) {
+  const end = token.ends_at ?? token.expires_at;
+  return end ? `It expires ${when(end)}, and isn't renewed automatically.` : "It never expires.";
+}
 
 /**
  * Returns the field, and a function that reads it.

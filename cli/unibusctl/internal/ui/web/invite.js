@@ -11,12 +11,13 @@ import { readTopics, topicFields } from "./topics.js";
 
 /** @import {Top} from "./parts.js" */
 /** @import {Form} from "./permissions.js" */
+/** @typedef {{handle: string, role: string, accounts: string[], permissions: Form | null, rooms: {room: string, role: string}[]}} Invitee */
 
 /** A longer list of checkboxes gets a search field. */
 const maxUnsearched = 12;
 
 /** @param {Top} top @param {string} [account] is selected at first */
-export const inviteButton = (top, account) => button("invite", "Invite a user", () => invite(top, account), account ? "" : "main");
+export const inviteButton = (top, account) => button("invite", "Invite a user", () => top.admin ? invite(top, account) : inviteToHome(account ?? ""), account ? "" : "main");
 
 /** @param {string} name of the form field @param {string} legend @param {string[]} values @param {string} [checked] */
 function checkboxes(name, legend, values, checked) {
@@ -53,8 +54,8 @@ function accountFields(username, account) {
   list.addEventListener("change", showDetails);
   showDetails();
 
-  act("names").then((/** @type {{kind: string, name: string}[]} */ items) => {
-    list.replaceChildren(checkboxes("accounts", "Accounts that they can use", items.filter(i => i.kind === "account").map(i => i.name), account));
+  act("account-names").then(names => {
+    list.replaceChildren(checkboxes("accounts", "Accounts that they can use", names, account));
     showDetails();
   }, () => list.replaceChildren(remark("couldn't load the accounts, so this invite can't grant any.", true)));
 
@@ -76,7 +77,7 @@ function roomFields(rooms) {
 
 /**
  * Says who an invite is for, and what it gives them.
- * @param {{handle: string, role: string, accounts: string[], permissions: Form | null, rooms: {room: string, role: string}[]}} request
+ * @param {Invitee} request
  * @param {string} duration such as "for a day"
  */
 function describeInvite({ handle, role, accounts, permissions, rooms }, duration) {
@@ -97,18 +98,42 @@ function invite(top, account) {
   const parts = el("div", { class: "permissions" },
     el("div", { class: "pair" }, field("Username (leave empty to let them choose)", username), field("Cluster role", choice("role", roleChoices, "member"))),
     accounts.elements, rooms.elements,
-    el("div", { class: "pair" }, expiry.element, field("The invite can be used", choice("valid_for", { 1: "for an hour", 24: "for a day", 168: "for a week", 720: "for 30 days" }, "24"))));
+    el("div", { class: "pair" }, expiry.element, validityField()));
+  askToInvite("Invite a user", parts, expiry, form => ({ handle: username.value.trim(), role: valueOf(form, "role"), rooms: rooms.read(form), ...accounts.read() }));
+}
+
+/** An owner's form: the new user gets this account as their home, and nothing else. @param {string} account */
+function inviteToHome(account) {
+  const username = /** @type {HTMLInputElement} */ (el("input", { name: "handle", required: true, autocomplete: "off", autocapitalize: "off", placeholder: `such as ${account}-carol` }));
+  const permissions = permissionFields();
+  const preview = livePreview("permissions-preview", async () => describeChoice(permissions.read(), username.value.trim(), [account]));
+  preview.follow(username, permissions.element);
+  const expiry = expiryField("After joining, they have access");
+  const parts = el("div", { class: "permissions" },
+    field(`Username, starting with ${account}-`, username), remark(`They can use only ${account}. For someone who already is a user, choose Grant access instead.`),
+    permissions.element, el("div", { class: "pair" }, expiry.element, validityField()), preview.element);
+  askToInvite("Invite a user to " + account, parts, expiry,
+    () => ({ handle: username.value.trim(), role: "member", rooms: [], accounts: [account], permissions: permissions.read() }));
+}
+
+const validityField = () => field("The invite can be used", choice("valid_for", { 1: "for an hour", 24: "for a day", 168: "for a week", 720: "for 30 days" }, "24"));
+
+/**
+ * Opens the dialog, and shows the command for the new user once the invite exists.
+ * @param {string} title
+ * @param {HTMLElement} parts the fields, including a validityField and expiry
+ * @param {ReturnType<typeof expiryField>} expiry
+ * @param {(form: HTMLFormElement) => Invitee} read
+ */
+function askToInvite(title, parts, expiry, read) {
   ask({
-    title: "Invite a user", yes: "Create invite", text: "You get a command to send them, which works once.", fields: [parts],
+    title, yes: "Create invite", text: "You get a command to send them, which works once.", fields: [parts],
     act: async (form, out) => {
-      const request = {
-        handle: username.value.trim(), role: valueOf(form, "role"), valid_for: Number(valueOf(form, "valid_for")), rooms: rooms.read(form),
-        ...accounts.read(), ...expiry.read(),
-      };
-      const duration = request.until ? "until " + when(request.until) : expiry.select.selectedOptions[0].text;
+      const request = { ...read(form), valid_for: Number(valueOf(form, "valid_for")), ...expiry.read() };
       const made = await act("invite", request);
+      const end = made.access_until;
       parts.remove();
-      return reveal(form, out, describeInvite(request, duration),
+      return reveal(form, out, describeInvite(request, end ? "until " + when(end) : expiry.select.selectedOptions[0].text),
         el("p", {}, `Send them this line over a channel that you trust. It is shown only now, and valid until ${when(made.until)}.`), cmd(made.line));
     },
   });

@@ -7,7 +7,10 @@ import { sortableHeading, sortRows } from "./sorting.js";
 /** @typedef {{code: string, say: string, next?: string}} Fault */
 /** @typedef {{label: string, text: string, bad: boolean}} Finding */
 /** @typedef {{room: string, role: string, durable: boolean, encrypted: boolean, state?: boolean}} Grant */
-/** @typedef {{me: string, nkey: string, admin: boolean, inspects: boolean, accounts: boolean, rooms: Grant[]}} Top */
+/**
+ * @typedef {{me: string, nkey: string, admin: boolean, inspects: boolean, accounts: boolean, rooms: Grant[], home?: string,
+ *   viewed?: string[] | null, owned?: string[] | null}} Top
+ */
 /** @template T @typedef {{is: string, data?: T, fault?: Fault}} Update */
 /** @template T @typedef {{title: string, cell: (row: T) => unknown, class?: string, sort?: (row: T) => SortKey}} Column */
 

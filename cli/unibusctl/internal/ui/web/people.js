@@ -160,11 +160,11 @@ const may = { reader: "reader", writer: "writer", owner: "owner" };
 function mine(d, fault) {
   if (!d) return unknown(fault);
   put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, d.say)));
-  put(el("section", { id: "users", class: "part" }, !d.rooms.length ? el("p", {}, "An owner of a room can add you, by the name ", el("b", {}, d.handle), ".") : el("table", {}, el("thead", {}, el("tr", {}, el("th", {}, "Room"), el("th", {}, "Role"), el("th", {}, "Other members"))),
+  put(el("section", { id: "users", class: "part" }, d.home ? el("p", {}, "Its owners manage your access. You can't use other accounts, or rooms.") : !d.rooms.length ? el("p", {}, "An owner of a room can add you, by the name ", el("b", {}, d.handle), ".") : el("table", {}, el("thead", {}, el("tr", {}, el("th", {}, "Room"), el("th", {}, "Role"), el("th", {}, "Other members"))),
     el("tbody", {}, d.rooms.map(r => el("tr", {}, el("td", {}, el("a", { href: "#/rooms/" + r.room, data: { row: "" } }, r.room), r.encrypted && [" ", lock()]), el("td", {}, may[r.role], r.topics && ", " + describeTopics(r.topics), d.until[r.room] && ` until ${when(d.until[r.room])}`),
       el("td", {}, el("bdi", {}, (w => !w ? "not loaded" : w.slice(0, 12).join(", ") + (w.length > 12 ? `, ${w.length - 12} more` : "") || "nobody")(d.with[r.room])))))))));
   const row = (title, ...what) => el("div", {}, el("dt", {}, title), el("dd", {}, what));
   const share = (s, of) => `${of(s.used)}` + (s.limit ? ` of ${of(s.limit)}` : "");
   put(el("aside", { id: "person", class: "person" }, el("h2", {}, el("bdi", {}, d.handle), ", you"), el("dl", {}, row("Access", d.expires_at ? "expires " + when(d.expires_at) : "never expires"), row("Key", "on this machine only"),
-    row("Rooms created", share(d.budget.rooms, String)), row("Files", share(d.budget.stored_bytes, size))), el("p", {}, "A new key, with the same rooms:"), d.rekey.map(cmd)));
+    !d.home && [row("Rooms created", share(d.budget.rooms, String)), row("Files", share(d.budget.stored_bytes, size))]), el("p", {}, d.home ? "A new key, with the same access:" : "A new key, with the same rooms:"), d.rekey.map(cmd)));
 }

@@ -58,6 +58,6 @@ export const showComparison = ({ before, after, changes_later_from: laterFrom, e
 
 /** Says why there is no preview. Unless the input is at fault, saving may still work, so it warns. @param {Fault} fault */
 export function showFault(fault) {
-  if (["invalid", "not_found", "conflict"].includes(fault.code)) return el("p", { class: "remark warn whole-row" }, foreign(sentence(fault.say)));
+  if (["invalid", "not_found", "conflict", "forbidden"].includes(fault.code)) return el("p", { class: "remark warn whole-row" }, foreign(sentence(fault.say)));
   return pinnedWarning(`there is no preview. ${sentence(fault.say)}`);
 }

@@ -1,4 +1,4 @@
-// The fields in which an admin chooses a user's permissions in an account.
+// The fields in which an admin or owner chooses a user's permissions in an account.
 import { field } from "./dom.js";
 import { act } from "./call.js";
 import { code, el, openChoice } from "./parts.js";
@@ -23,8 +23,8 @@ const patternFields = { allow_publish: "Allow publishing to", allow_subscribe: "
 const control = (tag, props) => /** @type {never} */ (el(tag, { autocomplete: "off", autocapitalize: "off", ...props }));
 
 /** Returns the fields for choosing permissions. Nothing is selected at first. */
-export function permissionFields({ forExistingUser = false } = {}) {
-  const mode = openChoice("mode", modes);
+export function permissionFields({ forExistingUser = false, offersOwnership = false } = {}) {
+  const mode = openChoice("mode", offersOwnership ? { ...modes, owner: "Owner: full, and manages the account's users, services and tokens" } : modes);
   const texts = Object.fromEntries(["presets", ...Object.keys(patternFields)].map(name => [name, control("textarea", { name, rows: 2 })]));
   texts.responses = control("input", { name: "responses", placeholder: "such as 1/2m" });
   const inbox = control("input", { name: "inbox", type: "checkbox" });

@@ -60,6 +60,13 @@ export function livePreview(id, render) {
   return { element, refresh, follow };
 }
 
+/** Returns the preview of a form whose fields don't affect it. @param {() => Promise<unknown>} render */
+export function fixedPreview(render) {
+  const preview = livePreview("consequences-preview", render);
+  preview.refresh();
+  return preview.element;
+}
+
 /** Returns a warning that the user must see before saving. @param {string} text */
 export const pinnedWarning = text => el("div", { class: "pinned", role: "alert" }, remark(text, true));
 

@@ -16,6 +16,9 @@ const sections = ["queues", "consumers"];
 /** @type {Queue[]} */
 let known = [];
 
+/** @param {Top} top */
+export const forbidden = top => Boolean(top.home);
+
 export const places = () => known.map(q => [`${q.room}/${q.name}`, "queue", `#/queues/${q.room}/${q.name}`]);
 
 /** @param {HTMLElement} main @param {string} at ROOM/NAME of one queue, or nothing */

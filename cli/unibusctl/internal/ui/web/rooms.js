@@ -15,6 +15,8 @@ const table = () => {
   return grant && (topics !== undefined || grant.state) ? JSON.stringify([grant.room, grant.role, grant.state, topics]) : undefined;
 };
 
+export const forbidden = head => Boolean(head.home);
+
 export function show(main, at, head) {
   const [id, view, ...filter] = at.split("/");
   topics = view === "topics" ? filter.join("/") : undefined;

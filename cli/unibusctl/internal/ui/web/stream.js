@@ -4,6 +4,7 @@ import { ago, count, el, foreign, graph, headline, hiddenSection, isFocusInTabs,
 import * as consumers from "./consumers.js";
 import { particularsOf } from "./faults.js";
 import * as review from "./review.js";
+import { owns } from "./standing.js";
 import * as stored from "./stored.js";
 import { againstLimit, gaps, historyOf, isBucket, kindOf, measured, pointsOf, replicas, retentionOf, streamPage } from "./streams.js";
 import { setAccess } from "./unacked.js";
@@ -75,7 +76,7 @@ function draw({ data: page, fault }, top) {
   } else {
     headline([title, fault ? " is not available." : page?.coverage ? " was not found." : ""]);
     for (const id of ["usage", ...figureSections]) put(hiddenSection(id)); // old figures would look current
-    put(el("div", { id: "policy" }, page ? whyNoFigures(page) : trouble(fault)));
+    put(el("div", { id: "policy" }, page ? whyNoFigures(page, top) : trouble(fault)));
   }
   if (stream && !view) {
     put(el("div", { id: "graphs", class: "figures" },
@@ -88,10 +89,11 @@ function draw({ data: page, fault }, top) {
   hasBegunReading = page.has_grant;
 }
 
-/** @param {Page} page */
-function whyNoFigures({ coverage }) {
-  if (!coverage) return el("p", { class: "soft" }, "Only admins, auditors and users with full access can see its statistics and consumers.");
-  return [el("p", {}, "It was deleted, or is too new to have statistics. ", el("a", { href: `#/happened/24///${shown.account}/delete` }, "The audit log"), " says who has deleted a stream."), gaps(coverage)];
+/** @param {Page} page @param {Top} top */
+function whyNoFigures({ coverage }, top) {
+  if (!coverage) return el("p", { class: "soft" }, "Only admins, auditors and users with full or read-only access can see its statistics and consumers.");
+  const log = top.inspects ? `#/happened/24///${shown.account}/delete` : owns(top, shown.account) && `#/accounts/${shown.account}//audit`;
+  return [el("p", {}, "It was deleted, or is too new to have statistics. ", log && [el("a", { href: log }, "The audit log"), " says who has deleted a stream."]), gaps(coverage)];
 }
 
 /** @param {Stream} s @param {Coverage | null} coverage */

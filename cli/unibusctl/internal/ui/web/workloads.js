@@ -3,7 +3,10 @@ import { put } from "./dom.js";
 import { ago, ask, code, count, dangerButton, el, hiddenSection, showList, soft } from "./parts.js";
 import { ownerColumn } from "./access.js";
 import { change } from "./consequences.js";
+import { describeUse } from "./in_use.js";
+import { fixedPreview } from "./preview.js";
 import { labelled, remark } from "./rights.js";
+import { mayManage } from "./standing.js";
 
 /** @import {Access} from "./access.js" */
 /** @import {Column, Top} from "./parts.js" */
@@ -30,7 +33,7 @@ export function showWorkloads({ workloads: logins, grants }, account, top) {
     { ...owner, cell: w => [owner.cell(w), " ", soft(w.name), " ", w.ended && el("span", { class: "plate" }, w.ended.replaceAll("_", " "))] },
     { title: "A token must have", class: "text fill", cell: ruleOf },
   ];
-  if (top.admin) columns.push({ title: "", class: "acts", cell: w => !w.ended && dangerButton("revoke-" + w.id, "Revoke", () => revoke(w)) });
+  if (mayManage(top, account)) columns.push({ title: "", class: "acts", cell: w => !w.ended && dangerButton("revoke-" + w.id, "Revoke", () => revoke(w)) });
   showList({ id: "workloads", title: "Workload logins", rows: logins, columns, empty: "", words: w => `${w.handle} ${w.name} ${w.issuer} ${w.claims?.map(c => c.value)}` });
 }
 
@@ -38,6 +41,7 @@ export function showWorkloads({ workloads: logins, grants }, account, top) {
 function revoke(login) {
   ask({
     title: `Revoke the workload login ${login.name} of ${login.handle}?`, text: "This closes its connections, and permanently rejects tokens issued before now.",
+    fields: [fixedPreview(() => describeUse(login, "will be closed", c => c.workload_login === login.name))],
     yes: "Revoke", keep: "Keep", bad: true, act: (_, out) => change(out, "unworkload", { user: login.nkey, id: login.name }),
   });
 }
