@@ -79,7 +79,7 @@ func TestUILoginToken(t *testing.T) {
 	})
 }
 
-// The pages of accounts show the figures of the command line. A member sees only their own, and an auditor all without a button.
+// The pages of accounts show the figures of the command line. A member can change only their own tokens, and an auditor nothing.
 func TestUIAccounts(t *testing.T) {
 	tier.Long(t)
 	f := newUISuite(t, cluster.Options{Accounts: []string{"shop streams=3", "ci"}})
@@ -133,9 +133,9 @@ func TestUIAccounts(t *testing.T) {
 	his, _ := f.page(t, f.bob)
 	member := console{his.Tab, t}
 	member.visit("accounts", "1 of 1 account needs attention.")
-	member.visit("accounts/shop//access", "Your access")
-	member.wantTexts("#tabs a", "Overview", "Access", "Tokens", "Connections")
-	member.wantTexts("#grants tbody th, main button:not(.sort)", "bob")
+	member.visit("accounts/shop//access", "Who has access")
+	member.wantTexts("#tabs a", "Overview", "Access", "Tokens", "Connections", "Problems")
+	member.wantTexts("#grants tbody th, main button:not(.sort)", "alice", "bob")
 	member.visit("accounts/shop//tokens", "Login tokens")
 	member.wantTexts("main button:not(.sort)", "Create a token", "Rotate", "Revoke")
 	member.visit("accounts/ci", "This account is not available.")

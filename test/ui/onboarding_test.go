@@ -347,10 +347,10 @@ func (s *teamSuite) checkOutdatedForm(t *testing.T) {
 func (s *teamSuite) checkOnlyAdmins(t *testing.T) {
 	page, _ := s.page(t, s.bob)
 	c := inFront(t, page)
-	c.visit("accounts/shop//access", "Your access")
+	c.visit("accounts/shop//access", "Who has access")
 	c.wantCount("#onboard, [id^=edit-]", 0)
 	for action, about := range map[string]dict{
-		"onboard":          {"account": "shop", "user": "helper", "permissions": dict{"mode": "subscribe-only"}},
+		"onboard":          {"account": "shop", "user": "shop-helper", "permissions": dict{"mode": "subscribe-only"}},
 		"edit-permissions": {"account": "shop", "user": "bob", "shown": "full", "permissions": dict{"mode": "subscribe-only"}},
 	} {
 		if got := c.try(action, about); got != string(bus.Forbidden) {
@@ -387,12 +387,7 @@ func (s *teamSuite) checkOnboardAndEdit(t *testing.T, c console, name string) {
 	c.click("dialog[open] .main")
 	c.wantTexts("dialog[open] :is(h3, dd)", "Before", first[0], first[1], first[2], "Now", "refunds", "prices.>", onlyWrites)
 	c.finishDialog()
-	cluster.WaitFor(t, consoleTimeout, "the old connection to close", func() error {
-		if !nc.IsClosed() {
-			return errors.New("it is open")
-		}
-		return nil
-	})
+	waitUntilClosed(t, nc)
 	wantPublishing(t, s.connectWithToken(t, url, token), "refunds", "invoices."+name)
 	if c.Eval("[document.body.textContent, location.href, JSON.stringify(sessionStorage), JSON.stringify(localStorage)].join().includes("+quoteJS(token)+")") != false {
 		t.Error("the page still has the token")

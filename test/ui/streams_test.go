@@ -295,13 +295,16 @@ func (s *shopSuite) checkNoGrant(t *testing.T) {
 		}
 		wantRefused(c)
 	}
-	c := console{s.adminPage.Tab, t}
+	auditor := inFront(t, auditorPage)
+	auditor.visit("accounts/shop/KV_carts/subjects", "An admin or an owner of the account can give you access.")
+	auditor.wantCount("#stored :is(button, .cmd)", 0)
+
+	c := inFront(t, s.adminPage)
 	c.visit("accounts/shop/KV_carts/subjects", "only for users with a grant")
 
-	// The command that the page suggests gives just enough access to show the messages.
-	const hint = "account grant shop USER --read-only --expires 1h"
-	c.see("unibusctl " + hint)
-	s.runAs(t, s.alice, strings.Fields(strings.Replace(hint, "USER", "alice", 1))...)
+	// The page's button gives just enough access to show the messages.
+	c.click("#grant-me")
+	c.confirm()
 	if grants := s.showUser(t, "alice").Grants; len(grants) != 1 || !grants[0].IsReadOnly() || grants[0].ExpiresAt == nil {
 		t.Errorf("alice has %v, want temporary read-only access", grants)
 	}
@@ -344,7 +347,7 @@ func (s *shopSuite) checkRefusedMachine(t *testing.T) {
 	c.wantTexts("#grants tbody th, #tokens tbody td:nth-child(2)", "shop", "old revoked")
 	c.wantMarkupAsText("#refusals")
 	c.wantTexts("#violations h2", "Permission violations")
-	c.see("unibusctl logs --user legacy")
+	c.Wait(consoleTimeout, `document.querySelector("#violations .nothing").textContent.startsWith("None since")`)
 	s.checkLook(t, s.adminPage, "user", 1000)
 	c.visit("happened/24/legacy", "the login token has ended (account shop, token "+id+")")
 }
@@ -373,14 +376,14 @@ func (s *shopSuite) checkIncidents(t *testing.T) {
 
 	c := inFront(t, s.adminPage)
 	c.visit("cluster", "Needs attention")
-	for _, link := range []string{"accounts/shop/PAYMENTS", "accounts/shop/ORDERS", "happened/24///shop/delete"} {
+	for _, link := range []string{"accounts/shop/PAYMENTS", "accounts/shop/ORDERS/consumers/billing", "happened/24///shop/delete"} {
 		c.Wait(3*consoleTimeout, fmt.Sprintf(`!!document.querySelector('#attention a[href="#/%s"]')`, link))
 	}
 	c.wantCount("#node-n1 .fact", 2)
 	c.see("legacy was refused")
 	c.wantTexts(`#attention a[href$="/delete"] code`, "bob")
 	s.checkLook(t, s.adminPage, "overview", 1200)
-	c.click(`#attention a[href$="/ORDERS"]`)
+	c.click(`#attention a[href$="/ORDERS/consumers/billing"]`)
 	c.see("shop/ORDERS has 1 stalled consumer.")
 	c.wantTexts("#account-consumers tbody tr > :nth-child(-n+4)", "billing stalled", "pull, no request open", "50", "0")
 	c.wantTexts("#consumer-graphs .part:first-child .scale span", "60", "30", "0")
@@ -397,9 +400,9 @@ func (s *shopSuite) checkIncidents(t *testing.T) {
 // checkOneFigure lets a backlog grow. At every moment the account's page has the same number in its sentence, its tables and its graph.
 func (s *shopSuite) checkOneFigure(t *testing.T) {
 	const figures = `[
-		document.querySelector('#attention a[href$="/ORDERS"]').textContent.match(/(\d+) pending/)[1],
+		document.querySelector('#attention a[href*="/ORDERS/"]').textContent.match(/(\d+) pending/)[1],
 		document.querySelector('#streams tr:has(a[href$="/ORDERS"]) td:last-child').textContent,
-		document.querySelector('#account-consumers tr:has(a[href$="/ORDERS"]) td.n').textContent,
+		document.querySelector('#account-consumers tr:has(a[href*="/ORDERS/"]) td.n').textContent,
 		document.querySelector("#graphs .part:last-child h2 small").textContent.match(/now (\d+)/)[1],
 	].join(" ")`
 	c := inFront(t, s.adminPage)

@@ -247,7 +247,7 @@ func (s *stuckSuite) checkSkipInBrowser(t *testing.T) {
 	c := inFront(t, page)
 	c.visit("accounts/shop/SHORT", "beyond")
 	c.wantTexts("#account-consumers tbody th", "beyond ahead", "next")
-	c.visit("accounts/shop/JOBS", "Oldest unacknowledged message of resize")
+	c.visit("accounts/shop/JOBS", "Show message")
 	c.click("#unacked-show")
 	c.see("Message 1 on JOBS.a")
 	c.click("#unacked summary")

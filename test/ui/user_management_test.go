@@ -205,6 +205,7 @@ func (s *companySuite) checkAccountTabs(t *testing.T) {
 		{"//review", "Access review", "Check access"},
 		{"//tokens", "Tokens", "Login tokens"},
 		{"//connections", "Connections", "checkout"},
+		{"//problems", "Problems", "Permission violations"},
 	} {
 		c.load("accounts/shop"+tab.address, tab.text)
 		c.wantTexts("#tabs [aria-current]", tab.name)
@@ -332,7 +333,7 @@ func (s *companySuite) checkAuditorChangesNothing(t *testing.T) {
 		"grant":            {"account": "stats", "user": "bob", "permissions": dict{"mode": "full"}},
 		"ungrant":          {"account": "shop", "user": "bob"},
 		"invite":           {"role": "member", "accounts": []string{"shop"}, "permissions": dict{"mode": "full"}},
-		"onboard":          {"account": "shop", "user": "helper", "permissions": dict{"mode": "full"}},
+		"onboard":          {"account": "shop", "user": "shop-helper", "permissions": dict{"mode": "full"}},
 		"suspend":          {"user": "bob"},
 		"resume":           {"user": "staff-002"},
 		"revoke":           {"user": "bob"},

@@ -59,6 +59,7 @@ func (s *shopSuite) checkWorkloads(t *testing.T) {
 	c.see("pod shop/mailer-7d9f")
 	s.checkLook(t, s.adminPage, "workload", 1000)
 	c.click("#workloads .acts button")
+	c.see("1 open connection will be closed.")
 	c.click("dialog[open] .main")
 	c.wantTexts("#workloads tbody th", "shop pods revoked")
 	c.wantCount("#connections tbody tr", 0)
