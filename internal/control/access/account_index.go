@@ -3,6 +3,7 @@ package access
 import (
 	"iter"
 	"slices"
+	"time"
 
 	"github.com/tidwall/btree"
 
@@ -17,6 +18,7 @@ import (
 type accountUser struct {
 	account bus.AppAccount
 	*entry
+	isPermanent bool // the user counts at any time, so counting needn't read the record
 }
 
 func newAccountIndex() *btree.BTreeG[accountUser] {
@@ -28,13 +30,18 @@ func newAccountIndex() *btree.BTreeG[accountUser] {
 	}, btree.Options{Degree: indexDegree, NoLocks: true})
 }
 
+// positionIn returns an item at which a search for a hex key in account starts.
+func positionIn(account bus.AppAccount, key string) accountUser {
+	return accountUser{account: account, entry: &entry{key: key}}
+}
+
 // indexAccounts adds the user record e to the index of each application account that it refers to, or removes it.
 func (t *Table) indexAccounts(e *entry, op indexOp) {
 	for _, account := range AccountsNamedBy(*e.user) {
 		if op == addToIndex {
-			t.usersByAccount.Set(accountUser{account, e})
+			t.usersByAccount.Set(accountUser{account, e, isPermanentUser(e.user, account)})
 		} else {
-			t.usersByAccount.Delete(accountUser{account, e})
+			t.usersByAccount.Delete(accountUser{account: account, entry: e})
 		}
 	}
 }
@@ -65,7 +72,7 @@ func NamedAccounts(s State) (accounts []bus.AppAccount) {
 	const afterAllKeys = "~"
 	items := s.table.usersByAccount.Iter()
 	defer items.Release()
-	for ok := items.First(); ok; ok = items.Seek(accountUser{items.Item().account, &entry{key: afterAllKeys}}) {
+	for ok := items.First(); ok; ok = items.Seek(positionIn(items.Item().account, afterAllKeys)) {
 		accounts = append(accounts, items.Item().account)
 	}
 	return accounts
@@ -85,15 +92,33 @@ func UsersOfAccount(s State, account bus.AppAccount) iter.Seq[record.User] {
 
 // CountAccountUsers returns the number of users who have a grant for account now, and aren't revoked.
 func CountAccountUsers(s State, account bus.AppAccount) (count int) {
-	for e := range s.entriesWithLogins(account, "") {
-		if !isCurrentKey(e.user) || e.user.Status == bus.Revoked {
-			continue
+	s.table.usersByAccount.Ascend(positionIn(account, ""), func(item accountUser) bool {
+		if item.account != account {
+			return false
 		}
-		if _, isGranted := e.user.GrantFor(account, s.Now); isGranted {
+		if item.isPermanent {
+			count++
+		} else if _, isCounted := countedGrant(item.user, account, s.Now); isCounted {
 			count++
 		}
-	}
+		return true
+	})
 	return count
+}
+
+// countedGrant returns the grant that makes u a user of account at now, if there is one.
+func countedGrant(u *record.User, account bus.AppAccount, now time.Time) (record.AccountGrant, bool) {
+	if !isCurrentKey(u) || u.Status == bus.Revoked {
+		return record.AccountGrant{}, false
+	}
+	return u.GrantFor(account, now)
+}
+
+// isPermanentUser reports whether u's first grant for account is their own, and never expires.
+func isPermanentUser(u *record.User, account bus.AppAccount) bool {
+	var beforeAnyExpiry time.Time
+	grant, ok := countedGrant(u, account, beforeAnyExpiry)
+	return ok && !grant.IsByGroup() && grant.ExpiresAt == nil
 }
 
 // entriesWithLogins yields the records with a grant, a login token or a workload login, whose hex keys are greater than
@@ -104,7 +129,7 @@ func (s State) entriesWithLogins(account bus.AppAccount, after string) iter.Seq[
 			s.table.withLogins.Ascend(after, func(key string, e *entry) bool { return key == after || yield(e) })
 			return
 		}
-		s.table.usersByAccount.Ascend(accountUser{account, &entry{key: after}}, func(item accountUser) bool {
+		s.table.usersByAccount.Ascend(positionIn(account, after), func(item accountUser) bool {
 			return item.account == account && (item.key == after || yield(item.entry))
 		})
 	}
