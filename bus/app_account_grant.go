@@ -99,7 +99,7 @@ type GrantChange struct {
 	FollowGroups bool `json:"follow_groups,omitempty" doc:"Set to true to give a single sign-on user whatever their groups grant."`
 
 	// Delegate hands the grant over to the account's owners. Without it, an admin who changes a delegated grant takes it back.
-	Delegate bool `json:"delegate,omitempty" doc:"Set to true to let the account's owners control this grant. Only an admin can set this. An admin's change without it takes the grant back, unless the account is the user's home."`
+	Delegate bool `json:"delegate,omitempty" doc:"Set to true to let the account's owners control this grant. Only an admin can set this. Any request by an admin without it takes the grant back."`
 }
 
 // Validate checks the permissions, the connection limit and the expiry, which must be after now. FollowGroups must not

@@ -298,6 +298,9 @@ func (i NewInvite) Validate() error {
 	if err := i.validateAccounts(); err != nil {
 		return err
 	}
+	if err := i.validateHome(); err != nil {
+		return err
+	}
 
 	if i.Access != 0 && (i.Access < MinInviteTTL || i.Access > maxInviteAccess) {
 		return E(Invalid, "a new user's access must last 1m to 36500d, or have no expiry")

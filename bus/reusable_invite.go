@@ -78,6 +78,11 @@ func (i NewInvite) validateReusable() error {
 			return E(Invalid, "a reusable invite cannot make owners of room %s: each host could remove the others", r.Room)
 		}
 	}
+	for _, a := range i.Accounts {
+		if a.Owner {
+			return E(Invalid, "a reusable invite cannot make owners of account %s: each host could remove the others", a.Account)
+		}
+	}
 	return i.Reusable.Validate()
 }
 

@@ -94,7 +94,7 @@ var loginControls = []Control{
 	},
 	{
 		"token-delegation", "an admin with an expiry keeps access through a machine's token",
-		[]Edit{{"internal/control/change/login_tokens.go", "Until: token.ExpiresAt}); err != nil {", "Until: token.ExpiresAt}); err != nil && false {"}},
+		[]Edit{{"internal/control/change/login_tokens.go", "token.ExpiresAt)); err != nil {", "token.ExpiresAt)); err != nil && false {"}},
 		[]Test{{Dir: "internal/control/change", Name: "TestAccessCases"}},
 	},
 	{

@@ -37,7 +37,12 @@ func positionIn(account bus.AppAccount, key string) accountUser {
 
 // indexAccounts adds the user record e to the index of each application account that it refers to, or removes it.
 func (t *Table) indexAccounts(e *entry, op indexOp) {
-	for _, account := range AccountsNamedBy(*e.user) {
+	accounts := AccountsNamedBy(*e.user)
+	for _, o := range e.user.OwnershipPeriods() { // an owner who has left their group may have nothing else
+		accounts = append(accounts, o.Account)
+	}
+
+	for _, account := range accounts {
 		if op == addToIndex {
 			t.usersByAccount.Set(accountUser{account, e, isPermanentUser(e.user, account)})
 		} else {
@@ -79,7 +84,7 @@ func NamedAccounts(s State) (accounts []bus.AppAccount) {
 }
 
 // UsersOfAccount yields the users who have or had a grant, a login token or a workload login for account, sorted by
-// key. It leaves out replaced keys, and new keys whose rotation hasn't finished.
+// key. That includes its recent owners. It leaves out replaced keys, and new keys whose rotation hasn't finished.
 func UsersOfAccount(s State, account bus.AppAccount) iter.Seq[record.User] {
 	return func(yield func(record.User) bool) {
 		for e := range s.entriesWithLogins(account, "") {

@@ -20,6 +20,8 @@ type Right struct {
 	Room  bus.RoomID // if set, requires membership of this room, with all its topics
 	Owner bool       // the member must be an owner
 	Admin bool       // being an admin also suffices
+
+	Account bus.AppAccount // if set, requires ownership of this application account
 }
 
 // HeldSince reports whether the user with key k has held right without interruption from since until now. The read
@@ -32,6 +34,7 @@ type Right struct {
 //   - {Room, Owner}: they are also an owner of it.
 //   - {Admin}: they are an admin.
 //   - {Room, Owner, Admin}: they are either an owner of the room or an admin.
+//   - {Account, Admin}: they are either an owner of the application account or an admin.
 func HeldSince(s State, k bus.UserKey, right Right, since time.Time) (held bool, reason string) {
 	isAfterSince := func(t *time.Time) bool { return t != nil && t.After(since) }
 	var (
@@ -65,6 +68,11 @@ func HeldSince(s State, k bus.UserKey, right Right, since time.Time) (held bool,
 		return false, "had no access for a time"
 	case right == Right{}, // access to the bus was all that was required
 		right.Admin && stayedAdmin: // an admin needn't meet the room requirements
+		return true, ""
+	case right.Account != "":
+		if ownerSince, isOwner := user.OwnerSince(right.Account, s.Now); !isOwner || ownerSince.After(since) {
+			return false, "has not been an owner of the account ever since"
+		}
 		return true, ""
 	case right.Room == "": // the right is {Admin}, so there is no room to qualify through
 		return false, "has not been an admin ever since"

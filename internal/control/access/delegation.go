@@ -15,6 +15,9 @@ type Delegation struct {
 	Room  bus.RoomID // empty: access to the bus itself
 	Until *time.Time // nil: permanently
 
+	// Account is set if the access is limited to this application account, so that its owners may grant it.
+	Account bus.AppAccount
+
 	// To is the recipient's record after the change. The grant also stops working when the recipient's own access
 	// expires. To is zero for a webhook, and if the recipient isn't known yet.
 	To record.User
@@ -30,7 +33,7 @@ type Delegation struct {
 //
 // A grantor can have three expiries:
 //
-//   - The end of their temporary role in the room. It limits every grant, unless they are an admin.
+//   - The end of their temporary role in the room or account. It limits every grant, unless they are an admin.
 //   - An expiry that an admin has set for them (FixedExpiry). It limits every grant.
 //   - For a single sign-on user, the end of the current sign-in (User.ExpiresAt), which each new sign-in extends. If
 //     this limited every grant, such a user could never add a permanent member. So it limits only grants with which the
@@ -42,6 +45,10 @@ func MayDelegate(s State, actor string, d Delegation) error {
 	}
 
 	grantor, _, _ := s.User(grantorKey)
+	if d.Account != "" && grantor.Role != bus.Admin {
+		return mayDelegateAsOwner(s, grantor, d)
+	}
+
 	grantorMembership, _, _ := s.Membership(d.Room, grantorKey)
 	notAdmin := grantor.Role != bus.Admin
 
@@ -61,8 +68,7 @@ func MayDelegate(s State, actor string, d Delegation) error {
 	// The grant ends at d.Until or when the recipient (d.To) expires, whichever is first. That must not be after the
 	// expiry that an admin has set for the grantor.
 	case expiresAfter(earlierExpiry(d.Until, FixedExpiry(d.To)), FixedExpiry(grantor)):
-		return grantTooLongError(d, FixedExpiry(grantor), "your own access ends at %s, and you cannot grant access beyond that",
-			formatRFC3339(FixedExpiry(grantor)))
+		return outlastsGrantorError(d, grantor)
 	// Somebody who owns the room only through a single sign-on group can't hand out control of it that would survive
 	// their leaving the group.
 	case controlOutlastsSignIn && notAdmin && grantorMembership.PermanentRole() == bus.Owner && grantorMembership.AddedBy == bus.SSOActor:
@@ -70,16 +76,63 @@ func MayDelegate(s State, actor string, d Delegation) error {
 			"you own room %s through a single sign-on group, and this would outlast the group", d.Room)
 	// Likewise, a single sign-on admin can't hand out lasting control of the bus to a user whom the identity provider
 	// can't remove.
-	case controlOutlastsSignIn && d.Room == "" && !d.To.Kind().UsesSSO():
+	case controlOutlastsSignIn && d.Room == "" && d.Account == "" && !d.To.Kind().UsesSSO():
 		return grantTooLongError(d, grantor.ExpiresAt,
 			"your own access ends at %s unless you sign in again, and this would outlast it", formatRFC3339(grantor.ExpiresAt))
 	}
 	return nil
 }
 
+// mayDelegateAsOwner is MayDelegate for a grantor who isn't an admin, and access to the application account d.Account.
+func mayDelegateAsOwner(s State, grantor record.User, d Delegation) error {
+	if !Owns(s, grantor.Key, d.Account) {
+		return NotOwnerError(d.Account)
+	}
+
+	const hint = "give access that ends by %s (--expires), or ask a permanent owner or an admin"
+	accessEnd := earlierExpiry(d.Until, FixedExpiry(d.To))
+
+	switch ownerUntil := grantor.OwnerUntil(d.Account, s.Now); {
+	case expiresAfter(d.Until, ownerUntil):
+		return bus.E(bus.Forbidden, "you are an owner of account %s until %s, and cannot grant access beyond that",
+			d.Account, formatRFC3339(ownerUntil)).WithHint(hint, formatRFC3339(ownerUntil))
+	case expiresAfter(accessEnd, FixedExpiry(grantor)):
+		return outlastsGrantorError(d, grantor).WithHint(hint, formatRFC3339(FixedExpiry(grantor)))
+	case d.Control && grantor.OwnsThroughGroup(d.Account, s.Now) && expiresAfter(d.Until, grantor.ExpiresAt):
+		return bus.E(bus.Forbidden, "you own account %s through a single sign-on group, so the access of an invited user must end "+
+			"with your session, at %s", d.Account, formatRFC3339(grantor.ExpiresAt)).
+			WithHint("have them join with single sign-on and then grant them the account, or ask an admin")
+	}
+	return nil
+}
+
+// LatestInvitedAccess returns the time by which a home user's access to account must end if actor invites them, or nil
+// if it needn't. MayDelegate accepts that time.
+func LatestInvitedAccess(s State, actor string, account bus.AppAccount) *time.Time {
+	inviterKey, err := bus.ParseUserKey(actor)
+	if err != nil {
+		return nil // an operator
+	}
+
+	inviter, _, _ := s.User(inviterKey)
+	latest := FixedExpiry(inviter)
+	if inviter.Role == bus.Admin {
+		return latest
+	}
+	if inviter.OwnsThroughGroup(account, s.Now) {
+		latest = earlierExpiry(latest, inviter.ExpiresAt)
+	}
+	return earlierExpiry(latest, inviter.OwnerUntil(account, s.Now))
+}
+
+func outlastsGrantorError(d Delegation, grantor record.User) *bus.Error {
+	return grantTooLongError(d, FixedExpiry(grantor), "your own access ends at %s, and you cannot grant access beyond that",
+		formatRFC3339(FixedExpiry(grantor)))
+}
+
 // grantTooLongError returns the error for a grant d that would outlast its grantor's access, which expires at
 // latestExpiry.
-func grantTooLongError(d Delegation, latestExpiry *time.Time, format string, args ...any) error {
+func grantTooLongError(d Delegation, latestExpiry *time.Time, format string, args ...any) *bus.Error {
 	e := bus.E(bus.Forbidden, format, args...)
 
 	// Only an admin can help with access to the bus itself, or with a grant of control that has no known recipient.

@@ -157,8 +157,8 @@ func (t *Table) indexLogins(e *entry, op indexOp) {
 	add := op == addToIndex
 	if e.user.Grants != nil || e.user.Tokens != nil || e.user.Workloads != nil {
 		setIf(t.withLogins, e.key, e, add)
-		t.indexAccounts(e, op)
 	}
+	t.indexAccounts(e, op)
 	for _, token := range e.user.LoginTokens() {
 		setIf(t.tokens, token.ID, e, add)
 	}

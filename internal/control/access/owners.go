@@ -24,6 +24,14 @@ func Views(s State, k bus.UserKey, account bus.AppAccount) bool {
 	return u.ActiveAt(s.Now) && isGranted && grant.MayInspectStreams()
 }
 
+// NotOwnerError returns the error for a change that only an admin or an owner of account may make.
+func NotOwnerError(account bus.AppAccount) error {
+	if account == "" {
+		return bus.E(bus.Forbidden, "only an admin may do this")
+	}
+	return bus.E(bus.Forbidden, "only an admin or an owner of account %s may do this", account)
+}
+
 // OwnedAccounts returns the accounts for which Owns is true, sorted.
 func OwnedAccounts(s State, k bus.UserKey) []bus.AppAccount { return accountsWhere(s, k, Owns) }
 

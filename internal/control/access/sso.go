@@ -250,6 +250,8 @@ func checkSignInAllowed(sso bus.SSO, u record.User, t Token) error {
 	case u.Status == bus.Revoked:
 		return bus.E(bus.Forbidden, "%s is revoked", u.Handle).
 			WithHint("an admin runs: unibusctl user rotate %s --sign-pub KEY", u.Handle)
+	case u.Kind().HasHome(): // their groups could give them more than that account
+		return bus.E(bus.Forbidden, "%s is confined to account %s, and can't use single sign-on", u.Handle, u.Home)
 	case u.KeyDisabled: // a linked account could otherwise replace the disabled key
 		return bus.E(bus.Forbidden, "the key of %s is disabled", u.Handle)
 	case u.Status == bus.Suspended && u.Becomes != bus.Active: // a new key is suspended until its rotation completes, and then Becomes active

@@ -298,7 +298,7 @@ func (s State) Find(name string) (record.User, uint64, error) {
 	if h, err := bus.ParseHandle(name); err == nil {
 		u, rev, ok := s.UserByHandle(h)
 		if !ok {
-			return record.User{}, 0, bus.E(bus.NotFound, "no user %s", h).WithHint("unibusctl user list")
+			return record.User{}, 0, NoUserError(string(h))
 		}
 		return u, rev, nil
 	}
@@ -320,7 +320,12 @@ func (s State) UserNotFoundError(k bus.UserKey) error {
 	if err := s.table.find(k.Hex()).err; err != nil {
 		return bus.E(bus.Internal, "record of user %s cannot be read: %w", k, err)
 	}
-	return bus.E(bus.NotFound, "no user %s", k).WithHint("unibusctl user list")
+	return NoUserError(k.String())
+}
+
+// NoUserError returns the error for a username or key that no user has.
+func NoUserError(name string) error {
+	return bus.E(bus.NotFound, "no user %s", name).WithHint("unibusctl user list")
 }
 
 // KeyOf returns the key for a username, a hex key or an nkey. A given key need not belong to a user, because

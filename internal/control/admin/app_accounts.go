@@ -110,6 +110,9 @@ func (l *Live) checkInvitedAccounts(ctx context.Context, invite bus.NewInvite) e
 	if err := invite.Validate(); err != nil || invite.Reusable != nil {
 		return err
 	}
+	if invite.Home != "" {
+		return l.checkNewHomeUser(ctx, invite.Home, invite.Handle)
+	}
 
 	for _, granted := range invite.Accounts {
 		if err := l.declared.check(granted.Account, l.Now, func() error { return l.checkRunningServersHave(ctx, granted.Account) }); err != nil {
@@ -156,9 +159,18 @@ func (d *declaredAccountCache) check(account bus.AppAccount, now func() time.Tim
 // checkRunningServersHave returns an error unless a majority of the servers respond, and all of those have the
 // application account.
 func (l *Live) checkRunningServersHave(ctx context.Context, account bus.AppAccount) error {
-	servers, nodes, err := l.requestDeclaredAccounts(ctx)
+	servers, err := l.requestAccountsOfMajority(ctx)
 	if err != nil {
 		return err
+	}
+	return checkServersHave(account, servers)
+}
+
+// requestAccountsOfMajority returns the accounts of each server that responds, or an error if most servers don't.
+func (l *Live) requestAccountsOfMajority(ctx context.Context) (map[string]sys.AppAccounts, error) {
+	servers, nodes, err := l.requestDeclaredAccounts(ctx)
+	if err != nil {
+		return nil, err
 	}
 
 	// requestDeclaredAccounts waits only briefly. If too few responded, ask again without that limit.
@@ -166,10 +178,9 @@ func (l *Live) checkRunningServersHave(ctx context.Context, account bus.AppAccou
 		servers, _ = sys.RequestAppAccounts(ctx, l.Conn, nodes)
 	}
 	if len(servers) <= len(nodes)/2 {
-		return errNoAccountsListed()
+		return nil, errNoAccountsListed()
 	}
-
-	return checkServersHave(account, servers)
+	return servers, nil
 }
 
 // checkAccountExists returns a bus.NotFound error if some servers respond, and none of them has the application

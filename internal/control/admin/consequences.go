@@ -61,9 +61,18 @@ func (l *Live) recordChange(
 
 		before, after := access.UserAccess(stateBefore, oldUser), access.UserAccess(stateAfter, newUser)
 
+		isForOwner := oldUser.Key != l.caller.Key && (l.isLimitedCaller(stateBefore) || l.isLimitedCaller(stateAfter))
+		if isForOwner {
+			before, after = access.UserAccessIn(stateBefore, oldUser, entry.Account), access.UserAccessIn(stateAfter, newUser, entry.Account)
+		}
+
 		// Credentials that the user has seen may need replacing, so let the result list them.
-		if l.shouldListSeenCredentials(action, oldUser, newUser, result.Already) {
+		isDemotion := action == audit.AccountGrant && endsOwnership(oldUser, newUser, entry.Account, stateBefore.Now)
+		if isDemotion || l.shouldListSeenCredentials(action, oldUser, newUser, result.Already) {
 			before.Seen = l.credentialsSeenBy(ctx, stateBefore, oldUser.Key, entry.Account)
+		}
+		if isForOwner {
+			before.Seen = access.CredentialsIn(stateBefore, before.Seen, entry.Account)
 		}
 
 		// Already means that the same change had been made before, so the user's status can't really have changed. It
@@ -74,6 +83,9 @@ func (l *Live) recordChange(
 		}
 
 		result.Consequences = new(impact.ConsequencesOf(before, after, stateBefore.Now))
+		if isForOwner && newUser.Home != entry.Account {
+			result.Consequences.LosesAccess = false // they may have other accounts, or rooms
+		}
 		if action == audit.AccountGrant {
 			entry.Detail = describeGrant(after, entry.Account, *result.Consequences, stateBefore.Now)
 		}
@@ -99,6 +111,14 @@ func userBeforeAndAfter(stateBefore, stateAfter access.State, entry bus.AuditEnt
 	oldUser, _, _ = stateBefore.User(k)
 	newUser, _, ok = stateAfter.User(*current.RotatedTo)
 	return oldUser, newUser, ok
+}
+
+// endsOwnership reports whether a user who is or recently was an owner of account won't stay one with the record newUser.
+// A repeated demotion counts too.
+func endsOwnership(oldUser, newUser record.User, account bus.AppAccount, now time.Time) bool {
+	_, wasOwner := oldUser.OwnedUntil(account, now)
+	staysOwner := newUser.Owns(account, now) && newUser.OwnerUntil(account, now) == nil
+	return (wasOwner || oldUser.Owns(account, now)) && !staysOwner
 }
 
 // shouldListSeenCredentials reports whether the result of a change should list the secrets of others that the changed
@@ -133,8 +153,9 @@ func (l *Live) credentialsSeenBy(ctx context.Context, state access.State, k bus.
 	}
 
 	// Keep only the credentials for the account. A machine user's key counts if that user has a grant for it or is an
-	// admin.
+	// admin. Of the other users, only those whose home it is count.
 	return bus.Credentials{
+		UnmarkedUsers: access.CredentialsIn(state, bus.Credentials{UnmarkedUsers: seen.UnmarkedUsers}, account).UnmarkedUsers,
 		Keys: slices.DeleteFunc(seen.Keys, func(info bus.UserInfo) bool {
 			machine, _, _ := state.User(info.SignPub)
 			_, isGranted := machine.GrantFor(account, state.Now)
@@ -165,6 +186,9 @@ func describeGrant(after bus.UserAccess, account bus.AppAccount, consequences bu
 		grant.AccountRights = bus.AccountRights{Mode: bus.AccountPatterns}
 		for _, diff := range impact.ConsequencesOf(bus.UserAccess{}, bus.UserAccess{Grants: []bus.GrantInfo{grant}}, now).Grants {
 			parts = append(parts, diff.Added...)
+		}
+		if grant.Delegated {
+			parts = append(parts, "delegated")
 		}
 	}
 

@@ -206,7 +206,7 @@ func (l *Live) Record(
 }
 
 // record calls do to make a change, and writes an audit entry before and after the call: see Record. do may replace
-// entry.Detail, so that the outcome entry can describe the result instead of the request.
+// entry.User and entry.Detail, so that the outcome entry can describe the result instead of the request.
 func (l *Live) record(ctx context.Context, action string, entry *bus.AuditEntry, do func() (bus.Change, error)) (bus.Change, error) {
 	// Log the attempt. The request ID links it to the outcome.
 	logged := *entry
@@ -236,6 +236,7 @@ func (l *Live) record(ctx context.Context, action string, entry *bus.AuditEntry,
 
 	// Log the outcome. A revocation that names an old key may revoke the key that has replaced it (result.Ended), so
 	// log that key.
+	logged.User = entry.User
 	if result.Ended != nil {
 		logged.User = result.Ended.NKey()
 	}

@@ -41,6 +41,9 @@ func (l *Live) GrantAccount(ctx context.Context, account bus.AppAccount, user st
 	if request.FollowGroups {
 		words = append(words, "follow groups")
 	}
+	if request.Delegate {
+		words = append(words, "delegated")
+	}
 
 	return l.changeLogins(ctx, audit.AccountGrant, user, account, strings.Join(words, ", "), func(k bus.UserKey) (change.Result, error) {
 		// FollowGroups only removes the user's individual grant, so it must also work for an account that no longer
@@ -100,13 +103,17 @@ func (l *Live) ExpireGrants(ctx context.Context, k bus.UserKey, accounts []bus.A
 func (l *Live) changeLogins(
 	ctx context.Context, action, user string, account bus.AppAccount, detail string, do func(bus.UserKey) (change.Result, error),
 ) (bus.Change, error) {
-	u, _, err := l.View.State().Find(user)
+	u, err := l.findUser(user)
 	if err != nil {
 		return bus.Change{}, err
 	}
 
 	entry := bus.AuditEntry{User: u.Key.NKey(), Account: account, Detail: detail}
-	return l.recordChange(ctx, action, entry, func() (change.Result, error) { return do(u.Key) })
+	result, err := l.recordChange(ctx, action, entry, func() (change.Result, error) { return do(u.Key) })
+	if u.Key != l.caller.Key {
+		err = l.withHintForCaller(err, account)
+	}
+	return result, err
 }
 
 // CreateLoginToken creates a login token for a user. Its secret is returned only once.
@@ -144,18 +151,17 @@ func (l *Live) CreateLoginToken(ctx context.Context, user string, request bus.Ne
 
 // RevokeLoginToken revokes a login token permanently, and closes its connections.
 func (l *Live) RevokeLoginToken(ctx context.Context, id string) (bus.Change, error) {
-	owner, ok := l.View.State().TokenHolder(id)
-	if !ok {
-		return bus.Change{}, change.TokenNotFoundError(id)
+	holder, token, err := l.findToken(id)
+	if err != nil {
+		return bus.Change{}, err
 	}
 
 	detail := "token " + id
-	token, _ := owner.LoginToken(id)
 	if token.Account != "" {
 		detail += ", for account " + string(token.Account)
 	}
 
-	return l.changeLogins(ctx, audit.TokenRevoke, owner.Key.NKey(), token.Account, detail, func(k bus.UserKey) (change.Result, error) {
+	return l.changeLogins(ctx, audit.TokenRevoke, holder.Key.NKey(), token.Account, detail, func(k bus.UserKey) (change.Result, error) {
 		return l.Store.RevokeLoginToken(ctx, k, id)
 	})
 }

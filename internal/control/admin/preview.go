@@ -11,7 +11,7 @@ import (
 // PreviewGrant returns a user's access to an application account before and after request, or the error with which
 // GrantAccount would reject it. It changes nothing, and adds no entry to the audit log.
 func (l *Live) PreviewGrant(ctx context.Context, account bus.AppAccount, user string, request bus.GrantChange) (bus.AccessPreview, error) {
-	u, _, err := l.View.State().Find(user)
+	u, err := l.findUser(user)
 	if err != nil {
 		return bus.AccessPreview{}, err
 	}
@@ -20,7 +20,8 @@ func (l *Live) PreviewGrant(ctx context.Context, account bus.AppAccount, user st
 	if err := l.checkAccountDeclared(ctx, account, u.Key); err != nil && !request.FollowGroups {
 		return bus.AccessPreview{}, err
 	}
-	return l.Store.PreviewGrant(account, u.Key, change.WithGrantDefaults(l.View.State(), account, user, request))
+	preview, err := l.Store.PreviewGrant(account, u.Key, change.WithGrantDefaults(l.View.State(), account, user, request))
+	return preview, l.withHintForCaller(err, account)
 }
 
 // PreviewMember returns a user's access to a room before and after grant, or the error with which AdmitMember would

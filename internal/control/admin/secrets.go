@@ -52,23 +52,22 @@ func (l *Live) RotateLoginToken(ctx context.Context, id string, request bus.Toke
 	if err := request.Validate(id); err != nil {
 		return bus.RotatedToken{}, err
 	}
-	owner, ok := l.View.State().TokenHolder(id)
-	if !ok {
-		return bus.RotatedToken{}, change.TokenNotFoundError(id)
+	holder, old, err := l.findToken(id)
+	if err != nil {
+		return bus.RotatedToken{}, err
 	}
 
 	if request.Secret == "" {
 		request.Secret = bus.NewSuccessorToken(id)
 	}
 	successorID, _ := bus.LoginTokenID(request.Secret)
-	old, _ := owner.LoginToken(id)
 	detail := fmt.Sprintf("token %s, successor %s", id, successorID)
 	if old.Account != "" {
 		detail += ", for account " + string(old.Account)
 	}
 
 	var written record.User
-	result, err := l.changeLogins(ctx, audit.TokenRotate, owner.Key.NKey(), old.Account, detail, func(k bus.UserKey) (change.Result, error) {
+	result, err := l.changeLogins(ctx, audit.TokenRotate, holder.Key.NKey(), old.Account, detail, func(k bus.UserKey) (change.Result, error) {
 		res, err := l.Store.RotateLoginToken(ctx, k, id, request)
 		written = res.NewUser
 		return res, err

@@ -90,6 +90,12 @@ func (l *Live) changeUser(
 
 // PatchUser changes a user's settings, such as their username, role, expiry or quota.
 func (l *Live) PatchUser(ctx context.Context, user string, patch bus.UserPatch) (bus.Change, error) {
+	// Anybody can type a username. The key shows that the admin has checked who holds it, which may be an owner.
+	if _, err := bus.ParseUserKey(user); err != nil && patch.NoHome {
+		return bus.Change{}, bus.E(bus.Invalid, "to release a user from their home account, specify their public key rather than the username").
+			WithHint("ask them for their key, and compare it with: unibusctl user show %s", user)
+	}
+
 	// Describe the patch for the audit log.
 	var words []string
 	if patch.Handle != nil {
@@ -116,6 +122,12 @@ func (l *Live) PatchUser(ctx context.Context, user string, patch bus.UserPatch) 
 	}
 	if patch.DisableKey {
 		words = append(words, "key disabled")
+	}
+	if patch.Home != "" {
+		words = append(words, fmt.Sprintf("home %.32s", patch.Home))
+	}
+	if patch.NoHome {
+		words = append(words, "no home")
 	}
 
 	return l.changeUser(ctx, audit.UserSet, user, strings.Join(words, " "), func(k bus.UserKey) (change.Result, error) {
@@ -174,20 +186,32 @@ func (l *Live) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.Conn
 // Kick closes a user's connections. A non-empty server restricts it to that server, and a non-zero cid to one
 // connection. The user may reconnect immediately.
 func (l *Live) Kick(ctx context.Context, user, server string, cid uint64) (bus.Change, error) {
-	detail := server
-	if cid != 0 {
-		detail += "/" + strconv.FormatUint(cid, 10)
-	}
-	return l.changeUser(ctx, audit.ConnectionKick, user, detail, func(k bus.UserKey) (change.Result, error) {
+	return l.changeUser(ctx, audit.ConnectionKick, user, describeKick(server, cid), func(k bus.UserKey) (change.Result, error) {
 		return l.Store.Kick(ctx, k, server, cid)
 	})
+}
+
+// KickInAccount is like Kick, but closes only connections to one application account.
+func (l *Live) KickInAccount(ctx context.Context, account bus.AppAccount, user, server string, cid uint64) (bus.Change, error) {
+	return l.changeLogins(ctx, audit.ConnectionKick, user, account, describeKick(server, cid), func(k bus.UserKey) (change.Result, error) {
+		return l.Store.KickInAccount(ctx, account, k, server, cid)
+	})
+}
+
+func describeKick(server string, cid uint64) string {
+	if cid == 0 {
+		return server
+	}
+	return server + "/" + strconv.FormatUint(cid, 10)
 }
 
 // CreateInvite creates an invite. Its token is returned only once.
 func (l *Live) CreateInvite(ctx context.Context, invite bus.NewInvite) (created bus.InviteCreated, err error) {
 	invite.Accounts = bus.AccountsWithDefaults(invite.Accounts)
+	invite.Home = change.InviteHome(l.View.State(), l.caller.Name, invite)
 
-	_, err = l.Record(ctx, audit.InviteCreate, bus.AuditEntry{Detail: describeInvite(invite)}, func() (bus.Change, error) {
+	entry := bus.AuditEntry{Account: invite.Home, Detail: describeInvite(invite)}
+	_, err = l.Record(ctx, audit.InviteCreate, entry, func() (bus.Change, error) {
 		result := bus.Change{Verified: true} // an invite needs no confirmation
 		err := l.checkInvitedAccounts(ctx, invite)
 		if err != nil {
@@ -197,7 +221,7 @@ func (l *Live) CreateInvite(ctx context.Context, invite bus.NewInvite) (created 
 		result.Revision = created.Revision
 		return result, err
 	})
-	return created, err
+	return created, l.withHintForCaller(err, invite.Home)
 }
 
 // describeInvite returns the settings of an invite for the audit log.
@@ -221,15 +245,21 @@ func describeInvite(invite bus.NewInvite) string {
 // Invites lists the invites whose records still exist, newest first.
 func (l *Live) Invites(ctx context.Context) ([]bus.InviteInfo, error) { return l.Store.Invites(ctx) }
 
+// AccountInvites lists the invites whose home is account, newest first.
+func (l *Live) AccountInvites(ctx context.Context, account bus.AppAccount) ([]bus.InviteInfo, error) {
+	return l.Store.AccountInvites(ctx, account)
+}
+
 // WithdrawInvite invalidates an open invite. already reports that it was withdrawn before.
 func (l *Live) WithdrawInvite(ctx context.Context, id string) (info bus.InviteInfo, already bool, err error) {
-	c, err := l.Record(ctx, audit.InviteWithdraw, bus.AuditEntry{Detail: "invite " + id}, func() (bus.Change, error) {
+	home, _ := l.Store.HomeOfInvite(ctx, id) // if the invite can't be read, the withdrawal reports that
+	c, err := l.Record(ctx, audit.InviteWithdraw, bus.AuditEntry{Account: home, Detail: "invite " + id}, func() (bus.Change, error) {
 		var already bool
 		var err error
 		info, already, err = l.Store.WithdrawInvite(ctx, id)
 		return bus.Change{Revision: info.Revision, Already: already, Verified: true}, err // Verified: an invite needs no confirmation
 	})
-	return info, c.Already, err
+	return info, c.Already, l.withHintForCaller(err, home)
 }
 
 // FormerNames returns the previous usernames of renamed users, which stay reserved for them.

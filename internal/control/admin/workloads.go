@@ -87,7 +87,7 @@ func (l *Live) SetWorkloadLogin(ctx context.Context, user, name string, rule bus
 func (l *Live) RevokeWorkloadLogin(ctx context.Context, user, name string) (bus.Change, error) {
 	for {
 		// Change the record of the user's newest key, because a key rotation copies the login to that record.
-		u, _, err := l.View.State().Find(user)
+		u, err := l.findUser(user)
 		if err != nil {
 			return bus.Change{}, err
 		}

@@ -20,9 +20,42 @@ import (
 const maxGrantsInSequence = 4
 
 // grantAccount returns user with the requested change to their grant for an application account. grantor is the admin
-// who makes the change. It returns an error if the change is invalid, gives access that it doesn't name, or gives more
+// or owner who makes the change. It returns an error if the change is invalid, gives access that it doesn't name, or gives more
 // access than grantor may give.
 func grantAccount(state access.State, grantor string, user record.User, account bus.AppAccount, request bus.GrantChange) (record.User, error) {
+	if owner, isOwner := actingOwner(state, grantor); isOwner {
+		return grantAsOwner(state, owner, user, account, request)
+	}
+
+	updated, err := applyGrantRequest(state, grantor, user, account, request)
+	if err != nil {
+		return user, err
+	}
+	if err := checkOwnershipAsRequested(state, updated, account, request); err != nil {
+		return user, err
+	}
+	return transition.SetDelegated(updated, account, request.Delegate), nil
+}
+
+// checkOwnershipAsRequested returns an error if an admin's request, whose result is updated, leaves the user an owner of
+// account although it asks for something that contradicts that.
+func checkOwnershipAsRequested(state access.State, updated record.User, account bus.AppAccount, request bus.GrantChange) error {
+	switch {
+	case request.Delegate && updated.HasOwnerGrant(account, state.Now):
+		return bus.E(bus.Conflict, "can't delegate the grant of %s, because only admins control the grants of an account's owners", updated.Handle)
+	// Full access is no restriction of what a group gives, so nothing would be stored.
+	case request.Rights != nil && !request.Rights.Owner && updated.Owns(account, state.Now):
+		return bus.E(bus.Conflict, "%s would remain an owner of account %s, because a single sign-on group makes them one", updated.Handle, account).
+			WithHint("remove them from the group, or give them a grant of their own: unibusctl account grant %s %s --full --expires never",
+				account, updated.Handle)
+	}
+	return nil
+}
+
+// applyGrantRequest does the part of grantAccount that is the same for admins and owners.
+func applyGrantRequest(
+	state access.State, grantor string, user record.User, account bus.AppAccount, request bus.GrantChange,
+) (record.User, error) {
 	if err := checkUserMutable(user); err != nil {
 		return user, err
 	}
@@ -46,7 +79,7 @@ func grantAccount(state access.State, grantor string, user record.User, account 
 
 	// Nobody may grant more access, or for longer, than they have themselves.
 	if widening := transition.CompareGrants(user, updated, account, state.Now); widening.Widens {
-		if err := access.MayDelegate(state, grantor, access.Delegation{To: updated, Until: widening.Until}); err != nil {
+		if err := access.MayDelegate(state, grantor, accountDelegation(updated, account, widening.Until)); err != nil {
 			return user, err
 		}
 	}
@@ -91,7 +124,7 @@ func checkGrantableAccounts(accounts []bus.AccountAccess) error {
 }
 
 // returnToGroups returns user with only the access to account that their single sign-on groups give, dropping any
-// direct grant, limits or revocation. grantor is the admin who makes the change. If the change may widen the user's
+// direct grant, limits or revocation. grantor is who makes the change. If the change may widen the user's
 // access, it returns an error unless grantor is allowed to give access for that long.
 func returnToGroups(state access.State, grantor string, user record.User, account bus.AppAccount) (record.User, error) {
 	if !user.Kind().UsesSSO() {
@@ -110,12 +143,19 @@ func returnToGroups(state access.State, grantor string, user record.User, accoun
 	if !widening.Widens {
 		return updated, nil
 	}
-	return updated, access.MayDelegate(state, grantor, access.Delegation{To: user, Until: widening.Until})
+	return updated, access.MayDelegate(state, grantor, accountDelegation(user, account, widening.Until))
 }
 
 // revokeAccount returns user without access to an application account, even if their single sign-on groups give it.
 // revoker is recorded as the author of the change.
 func revokeAccount(state access.State, revoker string, user record.User, account bus.AppAccount) (record.User, error) {
+	owner, isByOwner := actingOwner(state, revoker)
+	if isByOwner {
+		if err := checkOwnerMayChangeGrant(state, owner, user, account); err != nil {
+			return user, err
+		}
+	}
+
 	// Check that the user may be changed, except for a revoked user whose key hasn't been replaced (RotatedTo). Such a
 	// user can still lose an account, because a new key would inherit their grants.
 	if user.Status != bus.Revoked || user.RotatedTo != nil {
@@ -127,7 +167,8 @@ func revokeAccount(state access.State, revoker string, user record.User, account
 		return user, bus.E(bus.NotFound, "%s has no grant for account %s", user.Handle, account).WithHint("unibusctl user show %s", user.Handle)
 	}
 
-	return transition.New(revoker, state.Now).RevokeGrant(user, account), nil
+	revoked := transition.New(revoker, state.Now).RevokeGrant(user, account)
+	return transition.SetDelegated(revoked, account, isByOwner && isControlledByOwners(user, account, state.Now)), nil
 }
 
 // syncGroupGrants returns user with the application account grants that their single sign-on groups currently give.

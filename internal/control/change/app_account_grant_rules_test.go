@@ -121,9 +121,12 @@ func TestConnectionLimitStaysUnlessNamed(t *testing.T) {
 // Whoever may not give a grant may lower its limit, and may not raise or remove it.
 func TestHigherConnectionLimitIsWider(t *testing.T) {
 	state, u := limitedUser(t)
-	formerAdmin := record.RandomPublicKey().NKey()
+	temporaryAdmin := record.User{
+		V: record.UserVersion, Key: newKey(t), Handle: "tess", Role: bus.Admin, Status: bus.Active, ExpiresAt: new(state.Now.Add(time.Hour)),
+	}
+	state = state.Fork().With(temporaryAdmin.Key.Hex(), encode(t, temporaryAdmin))
 	for limit, isAllowed := range map[bus.ConnectionLimit]bool{4: true, 5: true, 6: false, 0: false} {
-		if _, err := grantAccount(state, formerAdmin, u, "shop", limitTo(limit)); (err == nil) != isAllowed {
+		if _, err := grantAccount(state, temporaryAdmin.Key.NKey(), u, "shop", limitTo(limit)); (err == nil) != isAllowed {
 			t.Errorf("%s: %v", limit, err)
 		}
 	}

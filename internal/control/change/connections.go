@@ -272,23 +272,10 @@ func ParseConnectionCursor(s string) (isAfter func(bus.ConnectionInfo) bool, err
 // ID. The user may reconnect at once. Kick does not wait for confirmation by the services, because the user's access does not
 // change.
 func (s *Store) Kick(ctx context.Context, user bus.UserKey, node string, cid uint64) (Result, error) {
-	state := s.core.State()
-	if err := s.caller.Allowed(s.core.view); err != nil {
-		return Result{}, err
-	}
-	record, revision, ok := state.User(user)
-	if !ok {
-		return Result{}, state.UserNotFoundError(user)
-	}
-
-	lists, err := s.core.servers.listConnections(ctx, user, node, shortSweepTimeout)
+	res, err := s.kickSelected(ctx, user, node, func(c sys.Connection) bool { return cid == 0 || c.CID == cid })
 	if err != nil {
 		return Result{}, err
 	}
-	res := Result{Revision: revision, Swept: &DisconnectResult{}}
-	s.core.servers.closeConnections(ctx, &res, lists, shortSweepTimeout, func(c sys.Connection) bool {
-		return string(c.User) == user.NKey() && (cid == 0 || c.CID == cid)
-	})
 
 	// Also close the user's publish streams, which go directly to the membership services.
 	closedStreams, missingNodes := s.core.servers.queryPublishStreams(ctx, line.Query{User: &user, Node: node, CID: cid, Close: true})
@@ -298,9 +285,57 @@ func (s *Store) Kick(ctx context.Context, user bus.UserKey, node string, cid uin
 			res.Swept.Missing = append(res.Swept.Missing, n)
 		}
 	}
+	return s.describeKick(res, user), nil
+}
 
-	res.What = fmt.Sprintf("closed %s of %s", countOf(res.Closed, "connection"), record.Handle)
-	res.Elapsed = s.core.now().Sub(state.Now)
+// KickInAccount is like Kick, but closes only connections to one application account. An owner can't close a leaf node's.
+func (s *Store) KickInAccount(ctx context.Context, account bus.AppAccount, user bus.UserKey, node string, cid uint64) (Result, error) {
+	if _, err := bus.ParseAppAccount(string(account)); err != nil {
+		return Result{}, err
+	}
+	state := s.State()
+	owner, isOwner := actingOwner(state, s.caller.Name)
+	if u, _, exists := state.User(user); exists && isOwner {
+		if err := checkOwnerKnows(state, owner, u, account); err != nil {
+			return Result{}, err
+		}
+	}
+
+	res, err := s.kickSelected(ctx, user, node, func(c sys.Connection) bool {
+		login := access.ReadSession(c.Tags, c.Start, c.IsSuspended()).Login
+		return login.Account == account && (cid == 0 || c.CID == cid) && (!isOwner || !c.IsLeaf)
+	})
+	if err != nil {
+		return Result{}, err
+	}
+	return s.describeKick(res, user), nil
+}
+
+func (s *Store) describeKick(res Result, user bus.UserKey) Result {
+	res.What = fmt.Sprintf("closed %s of %s", countOf(res.Closed, "connection"), s.State().NameOf(user))
+	res.Elapsed = s.core.now().Sub(res.started)
+	return res
+}
+
+// kickSelected closes those of a user's connections to the nats-servers for which isSelected returns true.
+func (s *Store) kickSelected(ctx context.Context, user bus.UserKey, node string, isSelected func(sys.Connection) bool) (Result, error) {
+	state := s.core.State()
+	if err := s.caller.Allowed(s.core.view); err != nil {
+		return Result{}, err
+	}
+	_, revision, ok := state.User(user)
+	if !ok {
+		return Result{}, state.UserNotFoundError(user)
+	}
+
+	lists, err := s.core.servers.listConnections(ctx, user, node, shortSweepTimeout)
+	if err != nil {
+		return Result{}, err
+	}
+	res := Result{Revision: revision, Swept: &DisconnectResult{}, started: state.Now}
+	s.core.servers.closeConnections(ctx, &res, lists, shortSweepTimeout, func(c sys.Connection) bool {
+		return string(c.User) == user.NKey() && isSelected(c)
+	})
 	return res, nil
 }
 

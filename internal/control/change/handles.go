@@ -50,11 +50,25 @@ type handleClaim struct {
 	inviteID string           // ID of the new invite for which the handle is being reserved
 	owners   []access.Person  // current and former owners of the handle
 	invites  []bus.InviteInfo // open invites that name the handle, and used ones whose user is not registered yet
+	byOwner  bool             // the caller isn't an admin, and so mustn't learn who has the handle
 }
 
 // check returns nil if the username is available to the claiming key. It returns an error if another user has or had
 // the name (c.owners), or if an invite reserves it for somebody else (c.invites).
 func (c handleClaim) check() error {
+	err := c.findConflict()
+	if err != nil && c.byOwner {
+		return handleTakenError(c.handle)
+	}
+	return err
+}
+
+// handleTakenError returns the error for a username that isn't available, without saying why.
+func handleTakenError(h bus.Handle) error {
+	return bus.E(bus.Conflict, "handle %s is taken", h).WithHint("choose a different username")
+}
+
+func (c handleClaim) findConflict() error {
 	for _, owner := range c.owners {
 		switch {
 		case owner.HasKey(c.key): // users may keep or take back their own username
@@ -167,6 +181,9 @@ func checkHandleAvailable(state access.State, caller Caller, claim *handleClaim)
 	if err := bus.CheckReservedHandle(claim.handle, !caller.isUser() /* an operator */); err != nil {
 		return err
 	}
+	owner, isOwner := actingOwner(state, caller.Name)
+	claim.byOwner = isOwner && owner.Handle != "" // a key that is only joining has no record
+
 	if u, _, ok := state.UserByHandle(claim.handle); ok {
 		claim.owners = append(claim.owners, state.Person(u.Key))
 	}
@@ -181,7 +198,7 @@ func (a *Attempt) checkReservation(ctx context.Context, claim handleClaim, store
 	if owner, err := bus.ParseUserKey(stored.User); err == nil {
 		state := a.State()
 		if state.Unreadable(owner.Hex()) != nil {
-			return bus.E(bus.Conflict, "handle %s is taken", claim.handle)
+			return handleTakenError(claim.handle)
 		}
 		if _, _, known := state.User(owner); known {
 			claim.owners = append(claim.owners, state.Person(owner))

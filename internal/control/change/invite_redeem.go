@@ -160,5 +160,9 @@ func (i invite) applyTo(state access.State, u record.User) record.User {
 		u.ExpiresAt = new(u.CreatedAt.Add(time.Duration(i.Access) * time.Second))
 	}
 	u.DefaultAccount = i.DefaultAccount
-	return transition.New(i.CreatedBy, state.Now).GrantToHost(u, i.Accounts, record.User{} /* no previous holder of the username */)
+	u = transition.New(i.CreatedBy, state.Now).GrantToHost(u, i.Accounts, record.User{} /* no previous holder of the username */)
+	if i.Home != "" {
+		return asInvitedHomeUser(state, u, i)
+	}
+	return u
 }

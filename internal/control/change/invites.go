@@ -70,6 +70,9 @@ func (i invite) validate() error {
 
 	// Reuse the validation of a new invite for the accounts.
 	err = errors.Join(err, bus.NewInvite{Accounts: i.Accounts, DefaultAccount: i.DefaultAccount}.Validate())
+	if i.Home != "" {
+		err = errors.Join(err, bus.NewInvite{Role: i.Role, Handle: i.Handle, Rooms: i.Rooms, Accounts: i.Accounts, Home: i.Home}.Validate())
+	}
 	if i.V != 1 || err != nil {
 		return bus.E(bus.Internal, "invite %s cannot be read: version %d: %w", i.ID, i.V, err)
 	}
@@ -84,6 +87,7 @@ func (i invite) validate() error {
 //   - How long the token can be redeemed: req.TTL, which is stored as ExpiresAt.
 //   - How long the new user then has access: either until the time Until, or for the duration Access after joining.
 func (s *Store) CreateInvite(ctx context.Context, req bus.NewInvite) (bus.InviteCreated, error) {
+	req.Home = InviteHome(s.State(), s.caller.Name, req)
 	if err := req.Validate(); err != nil {
 		return bus.InviteCreated{}, err
 	}
@@ -101,6 +105,17 @@ func (s *Store) CreateInvite(ctx context.Context, req bus.NewInvite) (bus.Invite
 		return s.createReusableInvite(ctx, req)
 	}
 
+	if req.Home != "" {
+		req.DefaultAccount = req.Home
+
+		// Make concurrent requests take turns, so that each counts the other's invite and sees its username.
+		unlock, err := s.core.lockKey(ctx, "the invites of account "+string(req.Home))
+		if err != nil {
+			return bus.InviteCreated{}, err
+		}
+		defer unlock()
+	}
+
 	if err := s.core.ensureCurrent(ctx); err != nil {
 		return bus.InviteCreated{}, err
 	}
@@ -108,6 +123,9 @@ func (s *Store) CreateInvite(ctx context.Context, req bus.NewInvite) (bus.Invite
 	defer a.End()
 
 	state := a.State()
+	if err := a.checkInviter(ctx, state, req); err != nil {
+		return bus.InviteCreated{}, err
+	}
 	if err := checkInvitedRooms(state, req.Rooms); err != nil {
 		return bus.InviteCreated{}, err
 	}
@@ -129,8 +147,8 @@ func (s *Store) CreateInvite(ctx context.Context, req bus.NewInvite) (bus.Invite
 	}
 
 	// Nobody may give access for longer than they have it. An invite for an admin gets a stricter check (Control),
-	// because the caller could redeem it to get back in after losing their own access.
-	delegation := access.Delegation{Until: inv.latestUserExpiry(), Control: inv.Role == bus.Admin}
+	// because the caller could redeem it to get back in after losing their own access. So does an owner's invite.
+	delegation := access.Delegation{Account: inv.Home, Until: inv.latestUserExpiry(), Control: inv.Role == bus.Admin || inv.Home != ""}
 	if err := access.MayDelegate(state, a.caller.Name, delegation); err != nil {
 		return bus.InviteCreated{}, err
 	}
@@ -155,16 +173,24 @@ func (s *Store) CreateInvite(ctx context.Context, req bus.NewInvite) (bus.Invite
 func (a *Attempt) newInvite(state access.State, req bus.NewInvite, token inviteToken) invite {
 	inv := invite{
 		V: 1, ID: token.id, Secret: token.hash(), Status: bus.InviteOpen,
-		Role: req.Role, Handle: req.Handle, Rooms: req.Rooms, Accounts: req.Accounts, DefaultAccount: req.DefaultAccount,
+		Role: req.Role, Handle: req.Handle, Rooms: req.Rooms, Accounts: req.Accounts, DefaultAccount: req.DefaultAccount, Home: req.Home,
 		ExpiresAt: a.timestamp().Add(cmp.Or(req.TTL, bus.DefaultInviteTTL)),
 		Access:    int64(req.Access / time.Second),
 		CreatedBy: a.caller.Name,
 		CreatedAt: access.GrantTimestamp(state, a.caller.Key, "" /* no room */),
 	}
 
+	// As in GrantTimestamp, a node with a faster clock may have dated the caller's ownership.
+	if since, _ := access.OwnerSince(state, a.caller.Key, req.Home); since.After(inv.CreatedAt) {
+		inv.CreatedAt = since
+	}
+
 	// If the request doesn't limit the user's access, a new user who isn't an admin inherits the caller's expiry.
 	if req.Until == nil && req.Access == 0 {
 		req.Until = newUserExpiry(state, a.caller, req.Role, nil)
+		if req.Home != "" {
+			req.Until = access.LatestInvitedAccess(state, a.caller.Name, req.Home)
+		}
 	}
 
 	// The token must not be redeemable after the access that it gives has ended.
@@ -221,7 +247,7 @@ func withValidity(state access.State, invites []bus.InviteInfo) []bus.InviteInfo
 		if info.Status != bus.InviteOpen {
 			continue
 		}
-		invites[idx].Dead = AdminLostReason(state, info.CreatedBy, info.CreatedAt)
+		invites[idx].Dead = inviterLostReason(state, info.CreatedBy, info.CreatedAt, info.Home)
 		if invites[idx].Dead == "" && info.Handle != "" {
 			if _, _, taken := state.UserByHandle(info.Handle); taken {
 				invites[idx].Dead = fmt.Sprintf("somebody else is called %s", info.Handle)
@@ -260,6 +286,12 @@ func (s *Store) WithdrawInvite(ctx context.Context, id string) (info bus.InviteI
 	}
 	if err := s.core.ensureCurrent(ctx); err != nil {
 		return info, false, err
+	}
+
+	if owner, isOwner := actingOwner(s.State(), s.caller.Name); isOwner {
+		if err := s.checkOwnsInvite(ctx, owner, id); err != nil {
+			return info, false, err
+		}
 	}
 
 	// Reusable invites are stored with the user records, and single-use invites in their own bucket.
@@ -358,10 +390,10 @@ func (c *storeCore) loadRedeemableInvite(ctx context.Context, token string, key 
 	return inv, rev, checkInviteCreator(c.State(), inv)
 }
 
-// checkInviteCreator rejects an invite whose creator is no longer an active admin. Otherwise a revoked admin could
-// still add users.
+// checkInviteCreator rejects an invite whose creator is no longer an active admin, or an owner of its home account.
+// Otherwise a revoked admin could still add users.
 func checkInviteCreator(state access.State, i invite) error {
-	if reason := AdminLostReason(state, i.CreatedBy, i.CreatedAt); reason != "" {
+	if reason := inviterLostReason(state, i.CreatedBy, i.CreatedAt, i.Home); reason != "" {
 		return invalidInviteError(reason)
 	}
 	return nil
@@ -425,7 +457,8 @@ func (a *Attempt) withdrawInvitesOf(ctx context.Context, admin bus.UserKey) erro
 
 	for _, info := range invites {
 		expired := info.Status == bus.InviteOpen && !a.now().Before(info.ExpiresAt)
-		if info.Status == bus.InviteWithdrawn || info.CreatedBy != admin.NKey() || expired {
+		isDated := info.Home != "" // it may rest on ownership instead, and its dates decide: see inviterLostReason
+		if info.Status == bus.InviteWithdrawn || info.CreatedBy != admin.NKey() || expired || isDated {
 			continue
 		}
 
@@ -454,7 +487,7 @@ func (c *storeCore) readInvite(ctx context.Context, id string) (invite, uint64, 
 		return invite{}, 0, bus.E(bus.Unavailable, "%s: read of invite %s: %w", quorum.Fault(err), id, err)
 	}
 	if msg == nil {
-		return invite{}, 0, bus.E(bus.NotFound, "no invite %s", id).WithHint("unibusctl invite list")
+		return invite{}, 0, noInviteError(id)
 	}
 
 	var inv invite
@@ -465,4 +498,8 @@ func (c *storeCore) readInvite(ctx context.Context, id string) (invite, uint64, 
 		return invite{}, 0, bus.E(bus.Internal, "invite %s cannot be read", id)
 	}
 	return inv, msg.Sequence, inv.validate()
+}
+
+func noInviteError(id string) error {
+	return bus.E(bus.NotFound, "no invite %s", id).WithHint("unibusctl invite list")
 }

@@ -77,9 +77,13 @@ func describeDeparted(state access.State, index *access.SeenIndex, u record.User
 	after.User.Status = bus.Revoked
 	left := impact.ConsequencesOf(before, after, state.Now).Left
 
+	return bus.DepartedUser{User: before.User, Left: left, Undecided: undecidedSecrets(u, left)}
+}
+
+// undecidedSecrets returns the secrets in left that no admin has kept since u lost access.
+func undecidedSecrets(u record.User, left bus.Credentials) bus.Credentials {
 	kept := keptSecrets(u)
-	undecided := selectSecrets(left, func(id string) bool { return !kept[id] })
-	return bus.DepartedUser{User: before.User, Left: left, Undecided: undecided}
+	return selectSecrets(left, func(id string) bool { return !kept[id] })
 }
 
 // keptSecrets returns the IDs of the secrets that an admin has kept since u lost access. A decision from an earlier

@@ -33,6 +33,9 @@ func (s *Store) AddLoginToken(
 // addLoginToken returns user with a new login token added. token supplies the ID and the hash of the secret, and
 // request the settings. creator is who will see the secret. It returns an error if creator may not create such a token.
 func addLoginToken(state access.State, creator string, user record.User, token record.LoginToken, request bus.NewLoginToken) (record.User, error) {
+	if err := checkMayMakeToken(state, creator, user, request.Account, request.Leaf); err != nil {
+		return user, err
+	}
 	if err := checkNewLoginToken(state, creator, user, request.Account); err != nil {
 		return user, err
 	}
@@ -56,8 +59,11 @@ func addLoginToken(state access.State, creator string, user record.User, token r
 	if creator != user.Key.NKey() {
 		if usesDefault := !request.Permanent && request.TTL == 0; usesDefault {
 			token.ExpiresAt = newUserExpiry(state, Caller{Name: creator}, bus.Member, token.ExpiresAt) // caps the expiry at the creator's own
+			if owner, isOwner := actingOwner(state, creator); isOwner {
+				token.ExpiresAt = earlier(token.ExpiresAt, owner.OwnerUntil(request.Account, state.Now))
+			}
 		}
-		if err := access.MayDelegate(state, creator, access.Delegation{To: user, Until: token.ExpiresAt}); err != nil {
+		if err := access.MayDelegate(state, creator, accountDelegation(user, request.Account, token.ExpiresAt)); err != nil {
 			return user, err
 		}
 	}
@@ -120,11 +126,15 @@ func checkNewLeafToken(state access.State, creator string, user record.User, acc
 
 // RevokeLoginToken revokes user k's login token permanently, and closes the connections that have used it.
 func (s *Store) RevokeLoginToken(ctx context.Context, k bus.UserKey, id string) (Result, error) {
-	return s.updateLogins(ctx, k, func(_ access.State, u record.User) (loginChange, error) {
+	return s.updateLogins(ctx, k, func(state access.State, u record.User) (loginChange, error) {
 		tokens := slices.Clone(u.LoginTokens())
 		i := slices.IndexFunc(tokens, func(t record.LoginToken) bool { return t.ID == id })
 		if i < 0 {
 			return loginChange{}, TokenNotFoundError(id)
+		}
+
+		if err := checkMayEndToken(state, s.caller.Name, u, tokens[i]); err != nil {
+			return loginChange{}, err
 		}
 
 		tokens[i].Ended = bus.TokenRevoked

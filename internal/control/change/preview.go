@@ -31,6 +31,9 @@ func (s *Store) PreviewGrant(account bus.AppAccount, userKey bus.UserKey, reques
 	if err != nil {
 		return bus.AccessPreview{}, err
 	}
+	if _, err := prepareUser(state, updated); err != nil {
+		return bus.AccessPreview{}, err
+	}
 	return compareGrants(user, updated, account, state.Now), nil
 }
 

@@ -54,7 +54,7 @@ func isQuotaExempt(oldRecord, newRecord any) bool {
 		old, known := oldRecord.(record.User)
 		removesAccess := old.Status == bus.Active && next.Status != bus.Active
 		finishesRotation := old.Becomes != "" && next.Becomes == "" // Becomes is set on a new key until its rotation finishes
-		return known && (removesAccess || finishesRotation || revokesLoginToken(old, next))
+		return known && (removesAccess || finishesRotation || revokesLoginToken(old, next) || revokesGrantOrWorkload(old, next))
 	case bus.Room:
 		old, known := oldRecord.(bus.Room)
 		archives := old.Status == bus.RoomActive && next.Status == bus.RoomArchived
@@ -74,6 +74,24 @@ func isQuotaExempt(oldRecord, newRecord any) bool {
 		return true
 	}
 	return false
+}
+
+// revokesGrantOrWorkload reports whether a grant or a workload login that wasn't revoked in oldUser is revoked in newUser.
+func revokesGrantOrWorkload(oldUser, newUser record.User) bool {
+	countRevoked := func(u record.User) (n int) {
+		for _, g := range u.AccountGrants() {
+			if g.EndedAt != nil && g.RevokedBy != "" {
+				n++
+			}
+		}
+		for _, w := range u.WorkloadLogins() {
+			if w.Ended == bus.TokenRevoked {
+				n++
+			}
+		}
+		return n
+	}
+	return countRevoked(newUser) > countRevoked(oldUser)
 }
 
 // QuotaExempt is implemented by records that skip the bucket quota check, because the caller has already checked the space for

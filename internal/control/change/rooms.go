@@ -332,6 +332,9 @@ func requireUserCanJoinRooms(state access.State, k bus.UserKey) error {
 	if !ok {
 		return state.UserNotFoundError(k)
 	}
+	if user.Kind().HasHome() {
+		return confinedError(user, "be in a room")
+	}
 	if !user.Kind().MayJoinRooms() {
 		return hookNotAllowedError(user)
 	}

@@ -17,8 +17,8 @@ func (s *Store) InvitesSeenBy(ctx context.Context, state access.State, k bus.Use
 
 // invitesSeenBy implements Store.InvitesSeenBy. It doesn't modify the single-use invites that listInvites returns.
 func invitesSeenBy(state access.State, k bus.UserKey, listInvites func() ([]bus.InviteInfo, error)) (seen []bus.InviteInfo, err error) {
-	// Single-use invites are valid only while their creator is an active admin, so don't read them otherwise.
-	if u, _, _ := state.User(k); cannotInviteReason(u, state.Now) == "" {
+	// Single-use invites are valid only while their creator is an active admin or owner, so don't read them otherwise.
+	if u, _, _ := state.User(k); cannotInviteReason(u, state.Now) == "" || len(access.OwnedAccounts(state, k)) > 0 {
 		seen, err = listInvites()
 		seen = withValidity(state, slices.DeleteFunc(slices.Clone(seen), func(i bus.InviteInfo) bool { return i.CreatedBy != k.NKey() }))
 	}

@@ -373,7 +373,7 @@ var errRaced = errors.New("lost a race")
 // retryOnConflict marks a bus.Conflict error as errRaced, so that the change is tried again. Other errors are
 // unchanged.
 func retryOnConflict(err error) error {
-	if bus.CodeOf(err) == bus.Conflict {
+	if bus.CodeOf(err) == bus.Conflict && !errors.Is(err, errUnstorable) {
 		return fmt.Errorf("%w: %w", errRaced, err)
 	}
 	return err

@@ -42,6 +42,12 @@ func rotateLoginToken(state access.State, creator string, user record.User, id s
 	if !exists {
 		return user, TokenNotFoundError(id)
 	}
+	if err := checkMayEndToken(state, creator, user, old); err != nil {
+		return user, err
+	}
+	if err := checkMayMakeToken(state, creator, user, old.Account, old.Leaf); err != nil {
+		return user, err
+	}
 
 	overlap := bus.DefaultTokenOverlap
 	if request.Overlap != nil {

@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/record"
+	"unibus.internal/internal/control/transition"
 )
 
 // Bootstrap creates the first admin. It succeeds once in the life of a cluster, because its write requires that no user
@@ -65,6 +66,10 @@ func (s *Store) addUser(
 	res, err := s.register(ctx, func(a *Attempt) (record.User, error) {
 		u := prepare(a.State(), a.newUser(key, handle, role))
 		requested := u.ExpiresAt
+
+		if u.Kind().HasHome() { // the grant has the expiry instead, so that a permanent owner can extend it
+			return u, nil
+		}
 
 		// A temporary admin's own expiry caps the new user's.
 		u.ExpiresAt = newUserExpiry(a.State(), a.caller, role, requested)
@@ -313,6 +318,11 @@ func patchedUser(state access.State, caller Caller, oldUser record.User, patch b
 	if err := checkDisabledKey(oldUser, newUser); err != nil {
 		return record.User{}, err
 	}
+	if patch.Home != "" {
+		if err := checkHandOver(state, oldUser, newUser); err != nil {
+			return record.User{}, err
+		}
+	}
 	if isRenamed {
 		if err := checkRename(state, oldUser, newUser); err != nil {
 			return record.User{}, err
@@ -332,7 +342,8 @@ func hasSameUserSettings(a, b record.User) bool {
 		a.Budget == b.Budget && // the quota multiplier
 		a.Machine == b.Machine &&
 		a.DefaultAccount == b.DefaultAccount &&
-		a.KeyDisabled == b.KeyDisabled
+		a.KeyDisabled == b.KeyDisabled &&
+		a.Home == b.Home && a.IsDelegated(b.Home) == b.IsDelegated(b.Home)
 }
 
 // describeUserPatch returns the summary (Result.What) of a patch whose result is user, as in "updated user bob: member,
@@ -357,6 +368,12 @@ func describeUserPatch(state access.State, user record.User, patch bus.UserPatch
 	}
 	if patch.DisableKey {
 		what += ", key disabled"
+	}
+	if patch.Home != "" {
+		what += ", home account " + string(patch.Home)
+	}
+	if patch.NoHome {
+		what += ", no home account"
 	}
 	return what
 }
@@ -398,6 +415,14 @@ func applyUserPatch(user record.User, patch bus.UserPatch, state access.State) r
 	}
 	if patch.DisableKey {
 		user.KeyDisabled = true
+	}
+	if patch.Home != "" {
+		user.Home = patch.Home
+		user.DefaultAccount = patch.Home
+		user = transition.SetDelegated(user, patch.Home, true)
+	}
+	if patch.NoHome {
+		user.Home = ""
 	}
 	if patch.NoDefaultAccount {
 		user.DefaultAccount = ""
@@ -516,6 +541,9 @@ func (a *Attempt) checkUserChange(ctx context.Context, state access.State, oldUs
 // mayChangeUser returns an error if changing oldUser to newUser would grant more access than caller has. oldUser is
 // zero for a new user or key.
 func mayChangeUser(state access.State, caller Caller, oldUser, newUser record.User) error {
+	if isNewPerson := oldUser.Handle == "" && newUser.Rotates == nil; isNewPerson && newUser.Kind().HasHome() {
+		return checkNewHomeUser(state, caller.Name, newUser)
+	}
 	if delegation, gainsAccess := access.UserDelegation(oldUser, newUser, caller.Key); gainsAccess {
 		return access.MayDelegate(state, caller.Name, delegation)
 	}

@@ -29,6 +29,12 @@ func (s *Store) SetWorkloadLogin(ctx context.Context, userKey bus.UserKey, name 
 	rule.Claims = rule.StoredClaims()
 
 	return s.updateLogins(ctx, userKey, func(state access.State, user record.User) (loginChange, error) {
+		if owner, isOwner := actingOwner(state, s.caller.Name); isOwner {
+			if err := checkOwnerMayAddLogin(state, owner, user, rule.Account); err != nil {
+				return loginChange{}, err
+			}
+		}
+
 		old, exists := workloadNamed(user, name)
 		isActive := exists && user.WorkloadEnd(old, state.Now) == "" // WorkloadEnd says why a login has stopped working
 		description := fmt.Sprintf("workload login %s of %s", name, user.Handle)
@@ -62,7 +68,7 @@ func workloadNamed(u record.User, name string) (bus.WorkloadLogin, bool) {
 
 // withWorkloadLogin returns user with a new workload login, which replaces any login with that name. A workload login
 // lets applications connect with tokens from a platform such as Kubernetes. It accepts a token that matches rule, has
-// the login's Audience, and was issued after its NotBefore time. creator is the admin who adds it.
+// the login's Audience, and was issued after its NotBefore time. creator is who adds it.
 func withWorkloadLogin(state access.State, creator string, user record.User, name string, rule bus.WorkloadRule) (record.User, error) {
 	if err := checkNewWorkloadLogin(state, creator, user, rule); err != nil {
 		return user, err
@@ -93,7 +99,11 @@ func withWorkloadLogin(state access.State, creator string, user record.User, nam
 	// The audience identifies the login, so no other user's working login may have it.
 	if holder, other, isTaken := state.WorkloadByAudience(login.Audience); isTaken && holder.Key != user.Key &&
 		holder.WorkloadEnd(other, now) == "" {
-		return user, bus.E(bus.Conflict, "%s already uses the token audience %s: choose another name", holder.Handle, login.Audience)
+		holderName := string(holder.Handle)
+		if _, isOwner := actingOwner(state, creator); isOwner {
+			holderName = "another user"
+		}
+		return user, bus.E(bus.Conflict, "%s already uses the token audience %s: choose another name", holderName, login.Audience)
 	}
 
 	// At the limit, make room by forgetting a login that ended long ago. That is safe once the default NotBefore would
@@ -127,7 +137,7 @@ func rejectTokensUntil(login bus.WorkloadLogin, atLeast time.Time) time.Time {
 	return login.EndedAt.Add(record.IssuerClockTolerance)
 }
 
-// checkNewWorkloadLogin returns an error if the admin creator can't give user a workload login with this rule. The user
+// checkNewWorkloadLogin returns an error if creator can't give user a workload login with this rule. The user
 // must be a machine user with a grant for the rule's account, and the rule's token issuer must be registered.
 func checkNewWorkloadLogin(state access.State, creator string, user record.User, rule bus.WorkloadRule) error {
 	if err := checkUserMutable(user); err != nil {
@@ -152,7 +162,7 @@ func checkNewWorkloadLogin(state access.State, creator string, user record.User,
 	}
 
 	// The login doesn't expire, so the creator must be able to grant access for as long as the user has it.
-	return access.MayDelegate(state, creator, access.Delegation{To: user})
+	return access.MayDelegate(state, creator, accountDelegation(user, rule.Account, nil))
 }
 
 // RevokeWorkloadLogin revokes a workload login of the machine user k, and closes the connections that it has admitted.
@@ -160,7 +170,11 @@ func (s *Store) RevokeWorkloadLogin(ctx context.Context, k bus.UserKey, name str
 	return s.updateLogins(ctx, k, func(state access.State, u record.User) (loginChange, error) {
 		logins := slices.Clone(u.WorkloadLogins())
 		i := slices.IndexFunc(logins, func(w bus.WorkloadLogin) bool { return w.Name == name })
-		if i < 0 {
+		owner, isOwner := actingOwner(state, s.caller.Name)
+		if isOwner && !access.IsKnownToOwner(state, owner.Key, u) {
+			return loginChange{}, state.UserNotFoundError(k)
+		}
+		if i < 0 || (isOwner && !access.Owns(state, owner.Key, logins[i].Account)) {
 			return loginChange{}, bus.E(bus.NotFound, "%s has no workload login %.32s", u.Handle, name).WithHint("unibusctl workload list")
 		}
 

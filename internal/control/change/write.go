@@ -126,6 +126,11 @@ func (a *Attempt) ChargeQuota(bucket string, records, size int) error {
 // bucket any further. It returns bus.Unavailable without a quorum, or if the response was lost; the record may then
 // have been stored.
 func (a *Attempt) write(ctx context.Context, bucket, key string, record any, cond writeCondition) (uint64, error) {
+	record, err := prepareRecord(a.State(), record)
+	if err != nil {
+		return 0, err
+	}
+
 	value, err := json.Marshal(record)
 	if err != nil {
 		return 0, bus.E(bus.Internal, "encode %s: %w", key, err)

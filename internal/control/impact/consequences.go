@@ -66,11 +66,14 @@ func ConsequencesOf(before, after bus.UserAccess, now time.Time) bus.Consequence
 		result.Left.Workloads = lists.Filter(before.Seen.Workloads, change.leavesWorkloadUsable)
 		result.Left.Issuers = before.Seen.Issuers
 	}
-	if after.User.Status == bus.Revoked { // most of these are people, so they are worth checking only when someone leaves
+	// Most of these are people, so they are worth checking only when someone leaves, or stops being an owner.
+	if after.User.Status == bus.Revoked || slices.ContainsFunc(result.Grants, shortensOwnership) {
 		result.Left.UnmarkedUsers = before.Seen.UnmarkedUsers
 	}
 	return result
 }
+
+func shortensOwnership(d bus.GrantDiff) bool { return d.Before != nil && d.Before.Owner && d.Narrows }
 
 func isActive(access bus.UserAccess, now time.Time) bool {
 	return access.User.Status == bus.Active && !hasExpired(access.User.ExpiresAt, now)
@@ -319,6 +322,7 @@ func (c accessChange) accountsLosingAccess() (accounts []bus.AppAccount) {
 	remaining := validGrants(c.after, c.now)
 
 	for _, grant := range validGrants(c.before, c.now) {
+		grant.Owner = false // ownership alone sets nothing up
 		keepsPermissions := slices.ContainsFunc(remaining, func(k bus.GrantInfo) bool {
 			return k.Account == grant.Account && natsperm.Includes(k.AccountRights, grant.AccountRights)
 		})
@@ -378,9 +382,12 @@ func (c accessChange) inviteDependsOnUser(i bus.InviteInfo) bool {
 }
 
 // endsInvite reports whether the change invalidates an open invite that the user created, because they stop being an
-// active admin or their key is replaced.
+// active admin or an owner of the invite's home account, or their key is replaced.
 func (c accessChange) endsInvite(i bus.InviteInfo) bool {
-	mayInvite := func(access bus.UserAccess) bool { return isActive(access, c.now) && access.User.Role == bus.Admin }
+	ownsHome := func(g bus.GrantInfo) bool { return g.Owner && g.Account == i.Home }
+	mayInvite := func(access bus.UserAccess) bool {
+		return isActive(access, c.now) && (access.User.Role == bus.Admin || slices.ContainsFunc(validGrants(access, c.now), ownsHome))
+	}
 	return c.isInviteOpen(i) && c.inviteDependsOnUser(i) && mayInvite(c.before) && (!mayInvite(c.after) || c.replacesKey())
 }
 

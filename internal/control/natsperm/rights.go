@@ -48,16 +48,16 @@ func possibleResponses(r bus.AccountRights) bus.Responses {
 }
 
 // Includes reports whether a connection with the permissions r can send and receive everything that one with other can,
-// on any nats-server version. If in doubt, it returns false.
+// on any nats-server version, and r has ownership if other does. If in doubt, it returns false.
 //
 // One permission isn't compared: the request for stream names ([StreamLookupSubject]) that some presets add at login.
 // Includes decides which of a user's single sign-on groups applies, and all releases must make the same choice, whether
 // or not they add that permission.
 func Includes(r, other bus.AccountRights) bool {
 	// Full access includes everything, and nothing else includes it. Even the pattern ">" allows less, because unibus
-	// hides the subjects of its own backups from everybody without full access.
+	// hides the subjects of its own backups from everybody without full access. Ownership is above full access.
 	if r.Mode == bus.AccountFull || other.Mode == bus.AccountFull {
-		return r.Mode == bus.AccountFull
+		return r.Mode == bus.AccountFull && (r.Owner || !other.Owner)
 	}
 
 	// Compare the limits on replying to requests (NATS allow_responses). intersect takes the stricter count and

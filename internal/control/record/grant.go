@@ -201,6 +201,9 @@ func (u User) validateLogins() error {
 			return err
 		}
 	}
+	if u.Home != "" && u.DefaultAccount != u.Home { // the default account is what keeps their logins out of the rooms
+		return bus.E(bus.Invalid, "the default account of a user with a home account must be that account")
+	}
 
 	for _, t := range u.LoginTokens() {
 		if err := t.validate(); err != nil {

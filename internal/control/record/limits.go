@@ -29,3 +29,10 @@ const ImminentLoss = 24 * time.Hour
 // MaxSequences is the maximum encoded length, in bytes, of each set of sequences in a room's record, except for that of the
 // deleted messages: see [bus.MaxDeletedSetBytes].
 const MaxSequences = 4 << 10
+
+const (
+	// MaxHomeUsers is the number of unrevoked users that an application account may be the home of.
+	MaxHomeUsers = 200
+	// MaxHomeInvites is the number of stored invites, including used and withdrawn ones, that an account may be the home of.
+	MaxHomeInvites = 100
+)

@@ -18,6 +18,9 @@ func findExcess(r bus.AccountRights, others ...bus.AccountRights) string {
 	if slices.ContainsFunc(others, func(other bus.AccountRights) bool { return natsperm.Includes(other, r) }) {
 		return ""
 	}
+	if r.Owner {
+		return "be an owner"
+	}
 	if r.Mode == bus.AccountFull {
 		return "use every subject"
 	}

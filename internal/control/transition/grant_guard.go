@@ -168,6 +168,7 @@ func allowanceForEnded(request bus.GrantChange, requested []bus.AccountRights, f
 		return allowance{} // a limit or a deny rule doesn't revive a grant that has ended
 	}
 
+	former.Owner = false // an ended grant never passes on ownership
 	a := allowanceFor(request, requested, former)
 	if former.LimitsGroup { // former only restricted what a single sign-on group gave, so there are no permissions to inherit
 		a.rights = requested

@@ -82,6 +82,7 @@ func (s grantState) startingGrant() record.AccountGrant {
 	g := fullGrant(s.account)
 	if s.lastDirect != nil {
 		g.AccountRights = s.lastDirect.AccountRights
+		g.Owner = false // restoring somebody's access must not promote them
 		g.MaxConnections = s.lastDirect.MaxConnections
 	}
 	return g

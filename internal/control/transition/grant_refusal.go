@@ -85,6 +85,8 @@ func (s grantState) flagsFor(wanted record.AccountGrant) []string {
 			add("allow-subscribe", bus.AnyQueueGroup)
 		}
 		wanted.AccountRights = bus.AccountRights{}
+	case wanted.Owner:
+		flags = append(flags, "--owner")
 	default:
 		flags = append(flags, "--full")
 	}

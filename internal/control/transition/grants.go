@@ -242,6 +242,9 @@ func (c Change) limitLaterGrants(s grantState, successor *record.AccountGrant, r
 	// follows it.
 	narrowed := *successor
 	narrowed.AccountRights = natsperm.Intersect(successor.AccountRights, restrictions.AccountRights)
+	if request.Rights == nil {
+		narrowed.Owner = successor.Owner // the request says nothing about permissions
+	}
 	if !restrictions.MaxConnections.Includes(successor.MaxConnections) {
 		narrowed.MaxConnections = restrictions.MaxConnections
 	}
@@ -265,6 +268,7 @@ func (c Change) RevokeGrant(u record.User, account bus.AppAccount) record.User {
 	if revoked.IsByGroup() {
 		revoked.GrantedBy = c.By // the revocation is stored as a direct grant
 	}
+	revoked.Owner = false
 	revoked.EndedAt = &c.At
 	revoked.RevokedBy = c.By
 	return withDirectGrant(u, revoked)

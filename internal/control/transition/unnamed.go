@@ -235,6 +235,8 @@ func describeExcess(rights bus.AccountRights, excess string, expected []bus.Acco
 	opensSubscribing := findExcessPattern(subscribe, expectedSubscribe) == ">"
 
 	switch {
+	case rights.Owner:
+		return excess
 	case rights.Mode == bus.AccountFull:
 		return "use every subject and delete any stream"
 	case rights.IsReadOnly() && strings.HasPrefix(excess, "publish"): // these subjects are JetStream's read requests

@@ -206,6 +206,9 @@ func (a alternative) flags() (flags []string) {
 	if request.Default {
 		flags = append(flags, "--default")
 	}
+	if request.Delegate {
+		flags = append(flags, "--delegate")
+	}
 	return flags
 }
 
@@ -232,7 +235,7 @@ func permissionFlags(request bus.GrantChange) []string {
 	}
 
 	flags := slices.DeleteFunc(GrantFlags(record.AccountGrant{AccountRights: rights}), func(flag string) bool { return flag == "--full" })
-	if request.Replace || (!isAmendment(request) && !isNamedMode(rights)) {
+	if request.Replace || (!isAmendment(request) && !isNamedMode(rights) && !rights.Owner) {
 		return append([]string{"--full"}, flags...)
 	}
 	return flags
