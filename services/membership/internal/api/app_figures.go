@@ -73,7 +73,11 @@ func (a *api) listAttention(ctx context.Context, c *caller, _ *struct{}) (bus.At
 	expiries, expiryItems := a.listExpiries(c)
 	var secretItems []bus.AttentionItem
 	if c.isAdminOrAuditor() {
-		secretItems = departed.AttentionItems(c.state)
+		secretItems = slices.Concat(departed.AttentionItems(c.state), departed.FormerOwnerItems(c.state, "" /* all accounts */))
+	} else {
+		for _, account := range c.accountsWith(owner) {
+			secretItems = append(secretItems, departed.FormerOwnerItems(c.state, account)...)
+		}
 	}
 	attention := newAttention(slices.Concat(streamItems, a.clientAttentionItems(ctx, c), expiryItems, secretItems), coverage)
 
