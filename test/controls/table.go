@@ -124,6 +124,7 @@ var Table = slices.Concat(
 	singleReplicaControls,
 	shareControls,
 	ownerRecordControls,
+	ownerRuleControls,
 	accountListControls,
 	connectionLimitControls,
 	leafControls,

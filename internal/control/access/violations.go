@@ -338,7 +338,8 @@ func (f *violationFinder) checkUser(u record.User) {
 
 	grantor, ok := f.lookupPerson(actor)
 	grantorExpiry := f.expiryAt(grantor, grantedAt)
-	if !ok || !expiresAfter(FixedExpiry(u), grantorExpiry) {
+	hasExpiryOnGrant := u.Kind().HasHome() && rotation == nil // and no earlier release could create such a user
+	if !ok || hasExpiryOnGrant || !expiresAfter(FixedExpiry(u), grantorExpiry) {
 		return
 	}
 

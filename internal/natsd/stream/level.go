@@ -42,6 +42,7 @@ const (
 	// Level13 adds the decision to keep a secret that a former user knows, and the signing key in a workload's connection tag.
 	// The positions of stopped forwarders don't expire, the servers' metadata doesn't list the accounts, and each has a route to itself.
 	// A restored room skips the sequence numbers that it may have used, and its stream lists them under SkippedKey. Stream edits are audited.
+	// Application accounts can have owners, home users and delegated grants.
 	Level13 Level = 13
 
 	// OldestRunnableLevel is the oldest level at which the services run. "cluster convert" raises older data to it.

@@ -125,6 +125,8 @@ var Fields = []Field{
 	{"User.Asks", droppedPersonal, droppedPersonal, Kept, unaffected, Kept},
 	{"User.Grants", Kept, notImportable, Kept, unaffected, Kept},
 	{"User.DefaultAccount", Kept, notImportable, Kept, unaffected, Kept},
+	{"User.Home", "home users are in their account's own file", notImportable, Kept, unaffected, Kept},
+	{"User.Ownerships", droppedHistory, droppedHistory, Kept, unaffected, Kept},
 	{"User.Tokens", Secret, notImportable, Kept, unaffected, boundToKey},
 	{"User.Workloads", "the file has those that work, and apply creates them anew", notImportable, Kept, unaffected, Kept},
 	{"User.RotatedTo", droppedEnded, droppedHistory, Kept, unaffected, boundToKey},

@@ -72,7 +72,14 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	paused.Consent = &bus.Consent{Users: []bus.UserKey{owner.Key}, Rooms: []bus.RoomID{id("ops")}}
 	paused.EncryptionKey = &bus.EncryptionKey{N: 1, Public: []byte("public"), CreatedAt: past, Signature: []byte("signature")}
 
-	// A user with a request for access to a room.
+	// A service whose home is the account shop.
+	service := user("service")
+	service.Machine, service.KeyDisabled = true, true
+	service.Home, service.DefaultAccount = "shop", "shop"
+	service.Grants = &[]record.AccountGrant{{Account: "shop", Mode: bus.AccountFull, GrantedAt: past, GrantedBy: "direct", Delegated: true}}
+
+	// A former owner of that account, with a request for access to a room.
+	guest.Ownerships = &[]record.Ownership{{Account: "shop", Since: past.Add(-time.Hour), Until: &past}}
 	guest.Asks = &[]bus.AccessRequest{{Room: id("ops"), Role: bus.Writer, Seconds: 360000, At: now}}
 
 	// A single sign-on user, whose newest token (at LacksAt) had none of the required groups.
@@ -242,7 +249,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	removed.Admission = []byte("admission") // an owner's signed permission to receive the room's key
 
 	return Samples{
-		Users: []record.User{owner, paused, guest, invited, staff, visitor, oldKey, newKey, nextKey, sender, reader, agent, application},
+		Users: []record.User{owner, paused, guest, invited, staff, visitor, oldKey, newKey, nextKey, sender, reader, agent, application, service},
 		Rooms: []bus.Room{ops, oncall, vault, purged, fleet, builds},
 		Members: []record.Membership{
 			member(ops, owner, bus.Owner), member(oncall, owner, bus.Owner), member(vault, owner, bus.Owner),
