@@ -11,6 +11,8 @@ import (
 
 // This file adapts suggested commands, which are written for an admin, to the caller who reads them.
 
+const askOwner = "Ask an owner of the account, or an admin."
+
 // suggestion is a command that would help with a problem of a user in an application account. Either may be unknown.
 type suggestion struct {
 	command string
@@ -41,24 +43,32 @@ func (s suggestion) isOpenToOwners() bool {
 // whom they can ask instead.
 func (c *caller) commandFor(s suggestion) (command, referral string) {
 	isSelf := s.user.Key == c.key
+	isOtherPerson := !isSelf && s.user.Handle != "" && !s.user.Kind().IsMachine()
+	isForLeaf := strings.Contains(s.command, " --leaf")
 	standing := c.standingIn(s.account)
 	inAccount := s.command + bus.Command(" --account %s", s.account)
 
 	switch {
+	case s.isOneOf("token create") && isOtherPerson && !isForLeaf: // not even an admin can make a person's token
+		return "", "Ask " + string(s.user.Handle) + " to do this."
+	case s.isOneOf("conn list --account") && !c.isAdminOrAuditor() && standing < viewer:
+		return "", askOwner
 	case s.command == "", c.isAdmin(), s.isOneOf("help", "status", "token list", "conn list", "conn problems"):
 		return s.command, ""
 	case s.isOneOf("user show", "workload list", "acl explain", "issuer list", "audit list") && c.isAdminOrAuditor(),
 		s.isOneOf("user show", "workload list", "acl explain") && isSelf,
-		s.isOneOf("token create", "token rotate", "token revoke") && isSelf && !strings.Contains(s.command, " --leaf"),
+		s.isOneOf("token create", "token rotate", "token revoke") && isSelf && !isForLeaf,
 		s.isOneOf("issuer list") && standing == owner,
 		s.isOpenToOwners() && standing == owner:
 		return s.command, ""
 	case s.isOneOf("user show", "workload list") && standing >= viewer, s.isOneOf("workload test") && standing == owner:
 		return inAccount, ""
-	case s.isOneOf("token create", "token rotate") && !s.user.Kind().IsMachine(): // nobody else can make a person's token
-		return "", "Ask " + string(s.user.Handle) + " to do this."
-	case s.isOpenToOwners(), s.isOneOf("workload test"):
-		return "", "Ask an owner of the account, or an admin."
+	case s.isOneOf("token rotate") && isOtherPerson:
+		return "", "Ask " + string(s.user.Handle) + " to rotate the token."
+	case s.isOpenToOwners(), s.isOneOf("workload test") && s.account != "":
+		return "", askOwner
+	case s.isOneOf("room add"):
+		return "", "Ask an owner of the room, or an admin."
 	}
 	return "", "Ask an admin."
 }

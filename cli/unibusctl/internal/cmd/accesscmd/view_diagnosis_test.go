@@ -33,6 +33,8 @@ func fixtureDiagnosis() (bus.UserDetail, bus.UserDiagnosis) {
 func TestDiagnosisAtTerminal(t *testing.T) {
 	a, screen := cmdtest.NewTerminalApp()
 	u, d := fixtureDiagnosis()
+	d.Violations = []bus.ConnectionEvent{{Kind: bus.Violation, Subject: "prices.\x1b[2J", Summary: "the client may not publish to a subject"}}
+	d.ViolationCoverage = &bus.ViolationCoverage{Missing: []string{"n3"}}
 	if err := printDiagnosedUser(a, u, d); err != nil {
 		t.Fatal(err)
 	}
@@ -41,7 +43,8 @@ func TestDiagnosisAtTerminal(t *testing.T) {
 	for words, want := range map[string]int{
 		"Token: 5f2c9a1b7d3e8c40 for shop, ended (revoked)": 1, "Connection: none": 1,
 		"Refused: the login token has ended; 12 times, last 5s ago": 1, "Disconnected: slow consumer": 1,
-		"unibusctl token create --user billing --account shop": 1, "unibusctl logs --user billing": 1, "\x1b": 0,
+		"unibusctl token create --user billing --account shop": 1, "\x1b": 0,
+		`Denied: the client may not publish to a subject: "prices.\x1b[2J"`: 1, "Denied: unknown on n3": 1,
 	} {
 		if got := strings.Count(text, words); got != want {
 			t.Errorf("%q occurs %d times, want %d:\n%s", words, got, want, screen)

@@ -46,6 +46,7 @@ type loginBackend interface {
 	AppAccounts(ctx context.Context, q bus.AppAccountQuery) (bus.AppAccountList, error)
 	GrantAccount(ctx context.Context, account bus.AppAccount, user string, c bus.GrantChange) (bus.Change, error)
 	RevokeAccount(ctx context.Context, account bus.AppAccount, user string) (bus.Change, error)
+	KickInAccount(ctx context.Context, account bus.AppAccount, user, server string, cid uint64) (bus.Change, error)
 	Grants(ctx context.Context, q bus.GrantQuery) ([]bus.GrantInfo, error)
 	CreateLoginToken(ctx context.Context, user string, n bus.NewLoginToken) (bus.LoginTokenCreated, error)
 	LoginTokens(ctx context.Context, user string) ([]bus.LoginTokenInfo, error)

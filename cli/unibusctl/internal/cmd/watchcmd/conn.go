@@ -11,7 +11,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/client"
 	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
@@ -241,11 +240,7 @@ func runConnKick(ctx context.Context, a *cmdutil.App, o connKickOptions) (err er
 			if o.account == "" {
 				return b.Kick(ctx, o.user, o.server, o.cid)
 			}
-			api, isAPI := b.(*client.Client)
-			if !isAPI {
-				return bus.Change{}, clierr.Usagef("--account doesn't work with --direct")
-			}
-			return api.KickInAccount(ctx, o.account, o.user, o.server, o.cid)
+			return b.KickInAccount(ctx, o.account, o.user, o.server, o.cid)
 		},
 		func(context.Context, cmdutil.Backend) {}) // nothing to do after the change
 }

@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/doctoruser"
 	"unibus.internal/internal/natsd/logline"
 	"unibus.internal/services/membership/internal/accounts/violations"
 )
@@ -59,7 +60,8 @@ func (t *Tracker) handleViolations(m *nats.Msg) {
 			Kind: bus.Violation, User: v.User, Account: v.Account, Token: v.Token, Reason: string(v.Kind), Subject: v.Subject,
 			Node: report.Node, Address: v.Address, Client: v.Client, Count: v.Count, Last: now,
 		}
-		if userOf(state, e).Handle != "" { // ignore services and backups
+		// Ignore services and backups, which aren't users, and the subjects that unibusctl doctor tries on purpose.
+		if u := userOf(state, e); u.Handle != "" && !doctoruser.Is(u) {
 			t.events.add(e)
 		}
 	}

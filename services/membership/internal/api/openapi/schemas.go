@@ -78,7 +78,7 @@ var schemaDescriptions = map[string]string{
 	"ConfiguredQueue": "A work queue's settings and job counts, as shown to admins and auditors.",
 	"ConnectionEvent": "A rejected login or a disconnect. Repeats with the same user, reason, NATS account and login " +
 		"token are combined into one event.",
-	"ConnectionEventList": "A list of rejected logins and disconnects, newest first.",
+	"ConnectionEventList": "A list of rejected logins, disconnects and permission violations, newest first.",
 	"ConnectionInfo": "An open NATS connection. The client chooses the values of name, lang and version, so don't trust " +
 		"them.",
 	"ConnectionList": "A page of open NATS connections, sorted by server and connection ID.",
@@ -233,8 +233,9 @@ var schemaDescriptions = map[string]string{
 	"UserDetail": "A user, with their rooms, invitations, encryption key and account grants.",
 	"UserDiagnosis": "The information needed to troubleshoot a user's clients: their access, credentials, connections, and " +
 		"recent rejected logins and disconnects.",
-	"UserInfo":    "A user's public key, username, role and status.",
-	"UsersAnswer": "A page of users, sorted by public key.",
+	"UserInfo":          "A user's public key, username, role and status.",
+	"UsersAnswer":       "A page of users, sorted by public key.",
+	"ViolationCoverage": "Which nodes report permission violations, and since when.",
 	"WaitingMember": "A member of an encrypted room whose new membership or role won't take effect until an owner " +
 		"replaces the room's encryption key, and signs a member list that includes the change.",
 	"WorkloadInfo": "A workload login, which is a rule that lets pods or CI jobs connect as a machine user with a token " +
