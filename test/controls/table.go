@@ -134,6 +134,7 @@ var Table = slices.Concat(
 	storeDiskControls,
 	startControls,
 	auditorControls,
+	ownerAPIControls,
 	diagnosisControls,
 	viewerControls,
 	webUIControls,

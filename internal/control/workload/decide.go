@@ -80,7 +80,7 @@ func Decide(state access.State, jwt string) (v Verdict) {
 	var found bool
 	v.Machine, v.Workload, found = state.WorkloadByAudience(t.audiences[0])
 	if !found {
-		return v.fail(NoLogin, "no workload login has the audience %.200q", t.audiences[0])
+		return unknownAudience(t.audiences[0])
 	}
 
 	// The token must come from that login's issuer.
@@ -130,6 +130,10 @@ func (v Verdict) fail(reason, format string, args ...any) Verdict {
 	v.Reason = reason
 	v.Detail = fmt.Sprintf(format, args...)
 	return v
+}
+
+func unknownAudience(audience string) Verdict {
+	return Verdict{}.fail(NoLogin, "no workload login has the audience %.200q", audience)
 }
 
 // findSigningKey returns the issuer's key that has signed the token, or an error that says why there is none. It uses

@@ -201,6 +201,19 @@ func TestExplain(t *testing.T) {
 	}
 }
 
+func TestExplainInAccount(t *testing.T) {
+	s, token := gitHubSite(), sign(nil)
+	if got := ExplainInAccount(s.state(), "shop", token); !got.Admitted {
+		t.Errorf("in the login's account: %+v", got)
+	}
+
+	foreign := must(json.Marshal(ExplainInAccount(s.state(), "lab", token)))
+	s.login.Audience += "-other"
+	if missing := must(json.Marshal(ExplainInAccount(s.state(), "lab", token))); string(foreign) != string(missing) {
+		t.Errorf("another account's login differs from a missing one:\n%s\n%s", foreign, missing)
+	}
+}
+
 // A pod's default token is the usual mistake, and the fault lies with the pod, not with the list of logins.
 func TestExplainDefaultAudience(t *testing.T) {
 	s := gitHubSite()

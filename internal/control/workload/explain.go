@@ -31,13 +31,34 @@ var checks = []check{
 // it fails. It doesn't consider the limits on the number or rate of connections.
 func Explain(state access.State, jwt string) bus.WorkloadTest {
 	jwt = strings.TrimSpace(jwt)
-	verdict := Decide(state, jwt)
-	if verdict.Reason == "" {
-		verdict = verdict.checkMachineUser(state)
-	}
+	verdict := decideLogin(state, jwt)
+	return describe(state, jwt, verdict, verdict.hint(state))
+}
 
+// ExplainInAccount is like Explain, but treats the workload logins of other application accounts as absent. Its hints
+// suit the account's owners.
+func ExplainInAccount(state access.State, account bus.AppAccount, jwt string) bus.WorkloadTest {
+	jwt = strings.TrimSpace(jwt)
+	verdict := decideLogin(state, jwt)
+	if verdict.Workload.ID != "" && verdict.Workload.Account != account {
+		verdict = unknownAudience(verdict.Workload.Audience)
+	}
+	return describe(state, jwt, verdict, verdict.ownerHint(state, account))
+}
+
+// decideLogin is like Decide, and also checks the machine user's access.
+func decideLogin(state access.State, jwt string) Verdict {
+	verdict := Decide(state, jwt)
+	if verdict.Reason != "" {
+		return verdict
+	}
+	return verdict.checkMachineUser(state)
+}
+
+// describe returns the verdict about a token in the API's form.
+func describe(state access.State, jwt string, verdict Verdict, hint string) bus.WorkloadTest {
 	result := bus.WorkloadTest{
-		Admitted: verdict.Reason == "", Passed: []string{}, Reason: verdict.Reason, Detail: verdict.Detail, Hint: verdict.hint(state), Temporary: IsTemporary(verdict.Reason),
+		Admitted: verdict.Reason == "", Passed: []string{}, Reason: verdict.Reason, Detail: verdict.Detail, Hint: hint, Temporary: IsTemporary(verdict.Reason),
 	}
 
 	// List the checks that passed, which are those before the one that failed. Each check lists the rejection reasons
@@ -111,6 +132,21 @@ func (v Verdict) hint(state access.State) string {
 		return "wait until the platform renews the token, or replace the pod"
 	}
 	return bus.Command("unibusctl user show %s", v.Machine.Handle)
+}
+
+// ownerHint is like hint, but names only commands that an owner of account may run.
+func (v Verdict) ownerHint(state access.State, account bus.AppAccount) string {
+	switch v.Reason {
+	case NoLogin:
+		return bus.Command("ask for a token with a listed audience: unibusctl workload list --verbose --account %s", account)
+	case UnknownKey:
+		return "if issuer " + string(v.Workload.Issuer) + " has new keys, ask an admin to update them"
+	case Claim, Ended, Restored:
+		return bus.Command("unibusctl workload list --verbose --account %s", account)
+	case "", Malformed, Issuer, Signature, Lifetime, Expired, Early, Outdated:
+		return v.hint(state)
+	}
+	return bus.Command("unibusctl user show %s --account %s", v.Machine.Handle, account)
 }
 
 // listClaims flattens a token's claims into the name and value pairs that a workload rule could require. The names of

@@ -236,7 +236,7 @@ func newAPI(cfg Config, apiMetrics *metrics, denials *denialAuditor) *api {
 		auditVerifySem: make(chan struct{}, 1), metrics: apiMetrics, // one verification of the audit log at a time
 		quotas: &quotaManager{
 			limits: cfg.MemberLimits, view: cfg.View, blobs: cfg.Blobs,
-			clusterSpace: cfg.Rooms.Space, now: cfg.Now, usage: map[bus.UserKey]*quotaUsage{},
+			clusterSpace: cfg.Rooms.Space, now: cfg.Now, usage: map[quotaHolder]*quotaUsage{},
 		},
 		largeBodies: throttle.NewSemaphore("large requests", maxLargeBodies, maxLargeBodiesPerUser),
 		transfers:   throttle.NewSemaphore("file transfers", maxTransfers, maxTransfersPerUser),

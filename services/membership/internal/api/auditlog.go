@@ -40,8 +40,15 @@ type auditQuery struct {
 	Account bus.AppAccount `query:"app_account" doc:"Only include entries about this application account's streams, grants, login tokens and logins."`
 }
 
+func (q *auditQuery) target(c *caller) target { return c.accountTarget(q.Account) }
+
 func (a *api) listAudit(ctx context.Context, c *caller, in *auditQuery) (auditAnswer, error) {
-	records, next, err := c.admin.Audit(ctx, bus.AuditQuery{
+	read := c.admin.AccountAudit
+	if c.isAdminOrAuditor() {
+		read = c.admin.Audit
+	}
+
+	records, next, err := read(ctx, bus.AuditQuery{
 		User: string(in.User), Actor: string(in.Actor), Action: string(in.Action), Kind: in.Kind,
 		Result: string(in.Result), Room: in.Room, Account: in.Account,
 		Access: in.Access, Since: in.Since, Until: in.Until, After: in.After, Limit: in.Limit, Newest: in.Newest,
@@ -106,7 +113,9 @@ func auditOperations() []operation {
 	return []operation{
 		queryOperation(route.Spec{
 			ID: "listAudit", Method: http.MethodGet, Path: "/v1/audit", Tag: "audit", Summary: "Read the audit log",
-			Detail: "Requires the admin or auditor role. Within a page, the oldest entry comes first. Pass `access=true` " +
+			Detail: "Available to admins and auditors. With `app_account`, that account's owners can read its changes and stream " +
+				"deletions since they became owners, without network addresses and without the `user` and `actor` filters. " +
+				"Within a page, the oldest entry comes first. Pass `access=true` " +
 				"to list only the entries that changed someone's access, and keep it the same for every page. " + pagingNote,
 			Response: auditAnswer{[]bus.AuditRecord{exampleRecord}, ""}, Errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, auditList, (*api).listAudit),

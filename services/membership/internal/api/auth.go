@@ -51,6 +51,7 @@ type caller struct {
 	access     *access.Access
 	requestID  string      // for the log and the audit log
 	remoteAddr string      // the client's address, for the audit log
+	target     target      // what the request applied to when it was first authorized
 	admin      *admin.Live // reads and changes records on behalf of the caller, who need not be an admin
 
 	knowsTopics   bool                           // the client has sent protocol.TopicsFeature
@@ -531,13 +532,24 @@ func (e *exchange) rateLimitError(limitKind string, wait time.Duration, limit th
 // middleware has set e.caller. The enrollment route accepts a verified invite instead.
 func (e *exchange) serve(a *api) {
 	e.route = e.op.Path
-	err := error(errUnauthenticated)
-	if e.caller != nil || (e.invite != nil && e.op.ID == enrollOperationID) {
-		err = e.op.serve(a, e)
-	}
-	if err != nil {
+	if err := e.runOperation(a); err != nil {
 		e.writeError(err)
 	}
+}
+
+func (e *exchange) runOperation(a *api) error {
+	if e.caller == nil {
+		if e.invite == nil || e.op.ID != enrollOperationID {
+			return errUnauthenticated
+		}
+		return e.op.serve(a, e)
+	}
+
+	if err := e.caller.checkHomeUserMayCall(e.op); err != nil {
+		a.audit.recordDenial(e.caller, "api", target{account: e.caller.home()}, bus.Forbidden, e.op.ID)
+		return err
+	}
+	return e.op.serve(a, e)
 }
 
 // hostMismatch explains whether the Host header may be why a signature was rejected. It returns protocol.HostChanged if Host

@@ -92,6 +92,7 @@ func (e *exchange) serveBatchItem(a *api, in protocol.BatchRequest) protocol.Bat
 		if len(in.Body) > 0 {
 			r.Header.Set("Content-Type", "application/json")
 		}
+		r.Header[protocol.FeaturesHeader] = e.r.Header.Values(protocol.FeaturesHeader)
 		item.r = r
 
 		// Find also stores the path parameters in routeCtx, where the operation reads them.

@@ -33,6 +33,8 @@ type kickRequest struct {
 	userPath
 	Server schema.NodeName `query:"server" doc:"Only close connections to this node."`
 	CID    uint64          `query:"cid" minimum:"1" doc:"Only close the connection with this connection ID. Requires server."`
+
+	Account bus.AppAccount `query:"app_account" doc:"Only close connections to this application account."`
 }
 
 func (q *connectionQuery) target(c *caller) target {
@@ -62,6 +64,17 @@ func (r *kickRequest) check(*caller) error {
 	return nil
 }
 
+func (r *kickRequest) target(c *caller) target { return c.userInAccountTarget(r.User, r.Account) }
+
+func (r *kickRequest) resolve(c *caller) error { return r.resolveTeammate(c, r.Account) }
+
+func (a *api) kickConnections(ctx context.Context, c *caller, in *kickRequest) (bus.Change, error) {
+	if in.Account != "" {
+		return c.admin.KickInAccount(ctx, in.Account, string(in.User), string(in.Server), in.CID)
+	}
+	return c.admin.Kick(ctx, string(in.User), string(in.Server), in.CID)
+}
+
 // connectionOperations returns the routes for connections.
 func connectionOperations() []operation {
 	errors := []int{http.StatusForbidden, http.StatusNotFound}
@@ -88,12 +101,11 @@ func connectionOperations() []operation {
 		writeOperation(route.Spec{
 			ID: "kickConnections", Method: http.MethodDelete, Path: "/v1/users/{user}/connections", Tag: "connections",
 			Summary: "Close a user's connections",
-			Detail: "Requires the admin role. By default, all of the user's connections are closed. Pass the `server` query " +
+			Detail: "Available to admins, and with `app_account` to that account's owners. " +
+				"By default, all of the user's connections are closed. Pass the `server` query " +
 				"parameter to close only those to one node, and add `cid` to close a single connection. " +
 				"The user keeps their access, so their clients can reconnect.",
 			Response: exampleKick, Errors: []int{http.StatusForbidden, http.StatusNotFound},
-		}, http.StatusOK, audit.ConnectionKick, func(_ *api, ctx context.Context, c *caller, in *kickRequest) (bus.Change, error) {
-			return c.admin.Kick(ctx, string(in.User), string(in.Server), in.CID)
-		}),
+		}, http.StatusOK, audit.ConnectionKick, (*api).kickConnections),
 	}
 }

@@ -31,8 +31,8 @@ func (a *denialAuditor) recordDenial(c *caller, act action, affected target, cod
 
 	entry := bus.AuditEntry{
 		At: a.now().UTC().Truncate(time.Millisecond), Kind: bus.AuditDenial, Result: "refused", Action: string(act),
-		Actor: c.key.NKey(),
-		Room:  affected.room, From: c.remoteAddr, Request: c.requestID, Code: code, Detail: detail,
+		Actor: c.key.NKey(), Account: affected.account,
+		Room: affected.room, From: c.remoteAddr, Request: c.requestID, Code: code, Detail: detail,
 	}
 	if affected.user != (bus.UserKey{}) {
 		entry.User = affected.user.NKey()

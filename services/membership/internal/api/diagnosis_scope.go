@@ -43,8 +43,8 @@ func (c *caller) accountsSharedWith(u record.User, only bus.AppAccount) []bus.Ap
 	})
 }
 
-// findTeammate looks up a user whose connections the caller may inspect. For callers other than admins and auditors, a
-// user outside their accounts gives the same error as one who doesn't exist.
+// findTeammate looks up a user whom the caller may inspect, or manage as an owner. For callers other than admins and
+// auditors, a user outside their accounts gives the same error as one who doesn't exist.
 func (c *caller) findTeammate(name apibody.UserName, account bus.AppAccount) (record.User, error) {
 	if c.isAdminOrAuditor() {
 		return c.findUser(name, "")

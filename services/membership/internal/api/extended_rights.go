@@ -22,19 +22,29 @@ import (
 type rightsSupport struct {
 	knowsRights     bool // protocol.RightsFeature
 	knowsReadStream bool // protocol.ReadStreamFeature
+	knowsOwners     bool // protocol.OwnersFeature
 }
 
 func rightsSupportOf(h http.Header) rightsSupport {
-	return rightsSupport{hasFeature(h, protocol.RightsFeature), hasFeature(h, protocol.ReadStreamFeature)}
+	return rightsSupport{
+		knowsRights: hasFeature(h, protocol.RightsFeature), knowsReadStream: hasFeature(h, protocol.ReadStreamFeature),
+		knowsOwners: hasFeature(h, protocol.OwnersFeature),
+	}
 }
 
 // understands reports whether the client knows every permission feature that r uses.
 func (s rightsSupport) understands(r bus.AccountRights) bool {
+	if needsOwnersFeature(r) && !s.knowsOwners {
+		return false
+	}
 	if !s.knowsRights {
 		return !r.IsExtended()
 	}
 	return s.knowsReadStream || !r.HasReadStreamPreset()
 }
+
+// needsOwnersFeature reports whether only a client with protocol.OwnersFeature can read r.
+func needsOwnersFeature(r bus.AccountRights) bool { return r.Owner }
 
 // maskUnknownRights returns a copy of response in which every bus.AccountRights that the client doesn't understand has
 // the mode bus.AccountExtended, so that the client can't misread it. The values are found by reflection, so that no
@@ -42,7 +52,7 @@ func (s rightsSupport) understands(r bus.AccountRights) bool {
 // records.
 func (s rightsSupport) maskUnknownRights(response any) any {
 	v := reflect.ValueOf(response)
-	if (s.knowsRights && s.knowsReadStream) || !s.hasUnknownRights(v) { // the client understands everything, or there is nothing to mask
+	if (s.knowsRights && s.knowsReadStream && s.knowsOwners) || !s.hasUnknownRights(v) { // the client understands everything, or there is nothing to mask
 		return response
 	}
 
@@ -178,6 +188,9 @@ func clientTooOldError(holder string, current bus.AccountRights) error {
 	features := protocol.RightsFeature
 	if current.HasReadStreamPreset() {
 		features += "," + protocol.ReadStreamFeature
+	}
+	if needsOwnersFeature(current) {
+		features += "," + protocol.OwnersFeature
 	}
 	return bus.E(bus.Conflict, "this client is too old for the grant of %s, and would drop these permissions: %s", holder, current).
 		WithHint("upgrade the client; if you wrote your own HTTP client, send the header %s: %s", protocol.FeaturesHeader, features)

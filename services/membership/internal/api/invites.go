@@ -28,25 +28,56 @@ type inviteWithdrawnAnswer struct {
 	Already bool           `json:"already" doc:"True if the invite had already been withdrawn, so nothing changed."`
 }
 
-func (a *api) createInvite(ctx context.Context, c *caller, in *apibody.CreateInvite) (inviteCreatedAnswer, error) {
+type createInviteRequest struct{ apibody.CreateInvite }
+
+// target is the account of an invite that gives access to exactly one. The Store rejects an owner's invite that gives
+// anything else as well.
+func (r *createInviteRequest) target(c *caller) target {
+	if len(r.Accounts) != 1 {
+		return target{}
+	}
+	return c.accountTarget(r.Accounts[0].Account)
+}
+
+func (a *api) createInvite(ctx context.Context, c *caller, in *createInviteRequest) (inviteCreatedAnswer, error) {
 	invite, err := c.admin.CreateInvite(ctx, bus.NewInvite{
 		Role: in.Role, Handle: in.Handle, Rooms: in.Rooms, TTL: time.Duration(in.ExpiresIn),
 		Access: time.Duration(in.Access), Until: in.AccessUntil, Reusable: in.Reusable,
-		Accounts: in.Accounts, DefaultAccount: in.DefaultAccount,
+		Accounts: in.Accounts, DefaultAccount: in.DefaultAccount, Home: in.Home,
 	})
 	return inviteCreatedAnswer{invite}, err
 }
 
-func (a *api) listInvites(ctx context.Context, c *caller, _ *emptyRequest) (invitesAnswer, error) {
+type invitesQuery struct {
+	Account bus.AppAccount `query:"app_account" doc:"Only list the invites whose users are confined to this application account."`
+}
+
+func (q *invitesQuery) target(c *caller) target { return c.accountTarget(q.Account) }
+
+func (a *api) listInvites(ctx context.Context, c *caller, in *invitesQuery) (invitesAnswer, error) {
+	if in.Account != "" {
+		invites, err := c.admin.AccountInvites(ctx, in.Account)
+		return invitesAnswer{invites}, err
+	}
+
 	all, err := c.admin.Invites(ctx)
-	return invitesAnswer{c.visibleInvites(all)}, err
+	if err != nil {
+		return invitesAnswer{}, err
+	}
+	return invitesAnswer{c.visibleInvites(all)}, c.checkClientKnowsOwners(all)
 }
 
 type invitePath struct {
 	ID schema.InviteID `path:"id"`
 }
 
-func (a *api) withdrawInvite(ctx context.Context, c *caller, in *invitePath) (inviteWithdrawnAnswer, error) {
+type withdrawInviteRequest struct{ invitePath }
+
+// target admits every owner, because an invite's account isn't among the records in memory. The Store reports another
+// account's invite as not found.
+func (*withdrawInviteRequest) target(c *caller) target { return c.anyOwnerTarget() }
+
+func (a *api) withdrawInvite(ctx context.Context, c *caller, in *withdrawInviteRequest) (inviteWithdrawnAnswer, error) {
 	invite, already, err := c.admin.WithdrawInvite(ctx, string(in.ID))
 	return inviteWithdrawnAnswer{invite, already}, err
 }
@@ -112,7 +143,9 @@ func inviteOperations() []operation {
 	return append([]operation{
 		writeOperation(route.Spec{
 			ID: "createInvite", Method: http.MethodPost, Path: "/v1/invites", Tag: "invites", Summary: "Create an invite for a new user",
-			Detail: "Requires the admin role. Save the secret token in the response, because you can't retrieve it later. " +
+			Detail: "Requires the admin role, unless you own the only account in `app_accounts`. An owner's invite must be " +
+				"single-use, for a member without rooms, and have a `handle` that starts with the account's name and a hyphen. " +
+				"The new user is confined to that account. Save the secret token in the response, because you can't retrieve it later. " +
 				"Anyone who has the token can use it to register. It works only once, unless you make the invite reusable.",
 			Body: apibody.CreateInvite{
 				Role: bus.Member, Handle: "bob",
@@ -122,13 +155,15 @@ func inviteOperations() []operation {
 		}, http.StatusCreated, audit.InviteCreate, (*api).createInvite),
 		queryOperation(route.Spec{
 			ID: "listInvites", Method: http.MethodGet, Path: "/v1/invites", Tag: "invites", Summary: "List invites, newest first",
-			Detail:   "Requires the admin or auditor role. The invites' secret tokens aren't included.",
-			Response: invitesAnswer{[]bus.InviteInfo{exampleInvite}}, Errors: []int{http.StatusForbidden},
+			Detail: "Available to admins and auditors, and with `app_account` to that account's owners. The invites' secret " +
+				"tokens aren't included. Once the cluster has account owners, a request without `app_account` gets status 409 " +
+				"unless its `Unibus-Features` header lists `owners`. This stops older clients from pruning what owners manage.",
+			Response: invitesAnswer{[]bus.InviteInfo{exampleInvite}}, Errors: []int{http.StatusForbidden, http.StatusConflict},
 		}, inviteList, (*api).listInvites),
 		writeOperation(route.Spec{
 			ID: "withdrawInvite", Method: http.MethodDelete, Path: "/v1/invites/{id}", Tag: "invites",
 			Summary:  "Withdraw an invite",
-			Detail:   "Requires the admin role. The invite can no longer be used to register. " + auditNote,
+			Detail:   "Available to admins, and to the owners of the invite's `home` account. The invite can no longer be used to register. " + auditNote,
 			Response: inviteWithdrawnAnswer{exampleInvite, false},
 		}, http.StatusOK, audit.InviteWithdraw, (*api).withdrawInvite),
 		enrollOperation(route.Spec{

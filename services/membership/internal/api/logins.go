@@ -19,9 +19,19 @@ type grantPath struct {
 	Account bus.AppAccount `path:"account" json:"-"`
 }
 
+func (p *grantPath) target(c *caller) target { return c.userInAccountTarget(p.User, p.Account) }
+
+func (p *grantPath) resolve(c *caller) error { return p.resolveTeammate(c, p.Account) }
+
 type grantRequest struct {
 	grantPath
 	apibody.Grant
+}
+
+func (r *grantRequest) resolve(c *caller) error {
+	u, err := c.findGrantee(r.User, r.Account)
+	r.User = apibody.UserName(u.Key.NKey())
+	return err
 }
 
 // grantAccount gives a user access to an application account, or changes that access. It rejects a request from an
@@ -37,6 +47,7 @@ func (r *grantRequest) change() bus.GrantChange {
 	return bus.GrantChange{
 		Rights: r.Rights, Expires: r.ExpiresAt.Set, ExpiresAt: r.ExpiresAt.Value, Default: r.Default, Amend: r.Amend, // Expires: whether the request sets the expiry at all
 		MaxConnections: (*bus.ConnectionLimit)(r.MaxConnections), Temporary: r.Temporary, FollowGroups: r.FollowGroups, Replace: r.Replace,
+		Delegate: r.Delegate,
 	}
 }
 
@@ -62,6 +73,20 @@ func (r *createTokenRequest) check(*caller) error {
 	return r.token().Validate()
 }
 
+func (r *createTokenRequest) target(c *caller) target {
+	if t := r.userPath.target(c); t.user == c.key {
+		return t
+	}
+	return c.userInAccountTarget(r.User, r.Account)
+}
+
+func (r *createTokenRequest) resolve(c *caller) error {
+	if c.actsAsOwner() {
+		return r.resolveTeammate(c, r.Account)
+	}
+	return r.userPath.resolve(c)
+}
+
 type tokenCreatedAnswer struct {
 	Token bus.LoginTokenCreated `json:"token"`
 }
@@ -78,7 +103,14 @@ type tokenPath struct {
 // target returns the user whose token the request names. If the caller may not see that token, it returns the caller
 // instead, so that the token is not found, as if it did not exist.
 func (p *tokenPath) target(c *caller) target {
-	if holder, ok := c.state.TokenHolder(string(p.ID)); ok && c.isAdminOrAuditor() {
+	holder, exists := c.state.TokenHolder(string(p.ID))
+	token, _ := holder.LoginToken(string(p.ID))
+	switch {
+	case holder.Key != c.key && c.standingIn(token.Account) == owner:
+		t := c.accountTarget(token.Account)
+		t.user = holder.Key
+		return t
+	case exists && c.isAdminOrAuditor():
 		return target{user: holder.Key}
 	}
 	return target{user: c.key}
@@ -110,7 +142,8 @@ func loginOperations() []operation {
 		writeOperation(route.Spec{
 			ID: "grantAccount", Method: http.MethodPut, Path: "/v1/users/{user}/grants/{account}", Tag: "users",
 			Summary: "Give a user access to an application account",
-			Detail: "Requires the admin role. Settings that you omit stay unchanged. If the user's permissions change, their " +
+			Detail: ownerNote + "Owners can't appoint or change an owner, and can only restrict a grant that an admin hasn't " +
+				"delegated to them. Settings that you omit stay unchanged. If the user's permissions change, their " +
 				"connections to the account are closed. Lowering `max_connections` doesn't close existing connections. A request " +
 				"that would give access which it doesn't name is rejected with status 409 and the reason `unnamed_access`.",
 			Body: map[string]any{"rights": rights, "expires_at": nil},
@@ -120,7 +153,7 @@ func loginOperations() []operation {
 		writeOperation(route.Spec{
 			ID: "revokeAccount", Method: http.MethodDelete, Path: "/v1/users/{user}/grants/{account}", Tag: "users",
 			Summary: "Revoke a user's access to an application account",
-			Detail: "Requires the admin role. The user's login tokens for the account are revoked, and their connections " +
+			Detail: ownerNote + "Only an admin can revoke an owner's access. The user's login tokens for the account are revoked, and their connections " +
 				"to it are closed. The user loses access even if one of their single sign-on groups would give it to " +
 				"them. " + auditNote,
 		}, http.StatusOK, audit.AccountRevoke, (*api).revokeAccount),
@@ -133,7 +166,8 @@ func loginOperations() []operation {
 		writeOperation(route.Spec{
 			ID: "createLoginToken", Method: http.MethodPost, Path: "/v1/users/{user}/tokens", Tag: "users", Summary: "Create a login token",
 			Detail: "A login token is a secret that a NATS client logs in with instead of an nkey. Users can create tokens " +
-				"for themselves, and admins can create them for machine users (service accounts). Save the secret in the " +
+				"for themselves, admins for machine users (service accounts), and an account's owners for its services. " +
+				"Save the secret in the " +
 				"response, because you can't retrieve it later. The token only works for NATS connections, not for this API.",
 			Body:     map[string]any{"app_account": token.Account, "name": token.Name},
 			Response: tokenCreatedAnswer{bus.LoginTokenCreated{LoginTokenInfo: token, Token: "ubt_" + token.ID + "_..."}},
@@ -147,7 +181,7 @@ func loginOperations() []operation {
 		}, loginList, (*api).listTokens),
 		writeOperation(route.Spec{
 			ID: "revokeLoginToken", Method: http.MethodDelete, Path: "/v1/tokens/{id}", Tag: "users", Summary: "Revoke a login token",
-			Detail: "Available to the token's user and to admins. Connections that logged in with the token are closed. " + auditNote,
+			Detail: "Available to the token's user, the owners of its account and admins. Connections that logged in with the token are closed. " + auditNote,
 		}, http.StatusOK, audit.TokenRevoke, (*api).revokeToken),
 	}
 }

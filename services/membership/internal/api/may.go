@@ -21,6 +21,7 @@ const (
 	workloadTest      action = "workload.test"
 	machineCheck      action = "machine.check"
 	grantPreview      action = "account.preview"
+	serviceCreate     action = "service.create"
 	planPreview       action = "access.preview"
 	memberPreview     action = "member.preview"
 	connectionList    action = "connection.list"
@@ -87,6 +88,7 @@ type target struct {
 
 	account  bus.AppAccount // the application account to which the request is confined, if any
 	standing standing       // the caller's standing in that account
+	notFound error          // replaces a denial, if the request names an object that is missing or in another account
 
 	statsForbidden bool // the request names an application account whose statistics the caller may not see
 }
@@ -134,13 +136,20 @@ func checkPermission(who principal, act action, t target) error {
 	if t.isAllowedByStanding(act) {
 		return nil
 	}
+	if err := checkRoles(who, act, t); err != nil {
+		return t.explainDenial(act, err)
+	}
+	return nil
+}
 
+// checkRoles is the part of checkPermission that depends on the user's roles in the cluster and in the target room.
+func checkRoles(who principal, act action, t target) error {
 	switch act {
 	case meShow, meEncryptionKey, meConsent, userShow, roomList, publishStreamOpen, audit.AccessRequestCreate:
 		return nil // these concern the caller, or show only what the caller may see
 	case userList, audit.UserAdd, audit.UserSet, audit.UserRevoke, audit.UserSuspend, audit.UserResume, audit.UserKeepSecrets,
 		audit.ConnectionKick, audit.InviteCreate, inviteList, audit.InviteWithdraw, audit.InviteTakeOver,
-		audit.InviteRenew, audit.AccountGrant, grantPreview, planPreview, audit.AccountRevoke,
+		audit.InviteRenew, audit.AccountGrant, grantPreview, planPreview, audit.AccountRevoke, serviceCreate,
 		issuerList, audit.IssuerSet, audit.IssuerRemove, audit.WorkloadSet, audit.WorkloadRevoke, workloadTest, machineCheck,
 		roomListAll, auditList, auditVerify, clusterShow, ssoShow, ssoTest, audit.SSOSet:
 		return forbidUnless(who.role == bus.Admin, "only an admin may do this")

@@ -59,6 +59,7 @@ var mayTable = map[action]string{
 	userAccess:           "y     f     f      f      f      f        y",
 
 	audit.UserKeepSecrets:  "y     f     f      f      f      f        f",
+	serviceCreate:          "y     f     f      f      f      f        f",
 	audit.TokenRotate:      "y     f     f      f      f      f        y",
 	audit.HookEndOldSecret: "y     y     f      f      n      n        f",
 

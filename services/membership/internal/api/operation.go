@@ -185,7 +185,8 @@ func (a *api) readLargeBody(x *exchange, act action) error {
 // usernames in the request. It then sets c.reauthorize, which repeats the check against a later state, and c.admin,
 // which calls c.reauthorize before each write.
 func (a *api) authorizeRequest(c *caller, act action, in any) error {
-	if err := a.authorize(c, act, targetOf(c, in)); err != nil {
+	c.target = targetOf(c, in)
+	if err := a.authorize(c, act, c.target); err != nil {
 		return err
 	}
 	if r, ok := in.(userResolver); ok {
@@ -246,15 +247,15 @@ func queryOperation[In, Out any](s route.Spec, act action, h handler[In, Out]) o
 		ctx, cancel := context.WithTimeout(x.r.Context(), timeout)
 		defer cancel()
 		out, err := h(a, ctx, x.caller, in)
-		if err != nil {
+		if bus.CodeOf(err) == bus.Unavailable { // any other error may describe the records, as a result does
 			return err
 		}
 
 		// Decide repeats the authorization on the current records. Nothing follows that must block changes, so release
 		// at once.
-		release, err := a.view.Decide(x.caller.key, x.caller.reauthorize)
+		release, denial := a.view.Decide(x.caller.key, x.caller.reauthorize)
 		release()
-		return x.writeResult(out, err)
+		return x.writeResult(out, cmp.Or(denial, err))
 	})
 }
 

@@ -12,7 +12,7 @@ func operations() []operation {
 	return slices.Concat(
 		userOperations(), loginOperations(), connectionOperations(), inviteOperations(), roomOperations(), presenceOperations(),
 		appAccountOperations(), appStatsOperations(), responderOperations(), queueOperations(), consumerOperations(), queueSettingsOperations(),
-		workloadOperations(), secretOperations(),
+		serviceOperations(), workloadOperations(), secretOperations(),
 		accessRequestOperations(), hookOperations(), forwarderOperations(), keyOperations(), blobOperations(), ssoOperations(),
 		auditOperations(), clusterOperations(), batchOperations(),
 		diagnosisOperations(),

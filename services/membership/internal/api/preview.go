@@ -29,7 +29,7 @@ func grantPreviewOperation() operation {
 	return queryOperation(route.Spec{
 		ID: "previewGrant", Method: http.MethodPost, Path: "/v1/users/{user}/grants/{account}/preview", Tag: "users",
 		Summary: "Preview giving a user access to an application account",
-		Detail: "Requires the admin role. This is a dry run of `PUT /v1/users/{user}/grants/{account}`, with the same " +
+		Detail: ownerNote + "This is a dry run of `PUT /v1/users/{user}/grants/{account}`, with the same " +
 			"body and errors. It returns two timelines of the user's access to the account: one without the change, and " +
 			"one with it.",
 		Body: map[string]any{"rights": bus.AccountRights{Mode: bus.AccountFull}, "max_connections": 2},

@@ -31,7 +31,20 @@ type quotaManager struct {
 	now          func() time.Time
 
 	mu    sync.Mutex
-	usage map[bus.UserKey]*quotaUsage // keyed by each user's first key, which survives key rotations
+	usage map[quotaHolder]*quotaUsage
+}
+
+// quotaHolder identifies whose usage is counted together. Only one field is set.
+type quotaHolder struct {
+	firstKey bus.UserKey    // a user's first key, which stays the same across rotations
+	home     bus.AppAccount // all users with this home, because its owners could otherwise multiply their quota by inviting
+}
+
+func quotaHolderOf(person access.Person) quotaHolder {
+	if person.Home != "" {
+		return quotaHolder{home: person.Home}
+	}
+	return quotaHolder{firstKey: person.First}
 }
 
 // quotaUsage is one user's in-memory usage on this node.
@@ -52,10 +65,11 @@ func (m *quotaManager) usageAndLimits(person access.Person) (*quotaUsage, bus.Me
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	usage := m.usage[person.First] // First is the user's first key, which stays the same across rotations
+	holder := quotaHolderOf(person)
+	usage := m.usage[holder]
 	if usage == nil {
 		usage = &quotaUsage{lock: make(chan struct{}, 1)}
-		m.usage[person.First] = usage
+		m.usage[holder] = usage
 	}
 
 	// The count of changes is a leaky bucket, which drains by one daily limit per day.
@@ -109,6 +123,7 @@ func reservedBytes(rooms []bus.Room) (bytes int64) {
 var quotaExemptActions = map[action]bool{
 	audit.MemberRemove: true, audit.RoomArchive: true, blobDelete: true,
 	audit.RoomHide: true, audit.HookRevoke: true, audit.TokenRevoke: true,
+	audit.AccountRevoke: true, audit.WorkloadRevoke: true, audit.InviteWithdraw: true,
 }
 
 // bodyBytesPerChange is the number of request body bytes that count as one additional change.
@@ -130,6 +145,16 @@ func changeCost(act action, bodySize int, countDeleted func() int) float64 {
 	return float64(cost)
 }
 
+// ownerChangesPerKiB is what an account's owner is charged for each started KiB of a request. The audit log keeps an entry
+// for every change by an owner, however many they make, so only this quota stops them from flooding it.
+const ownerChangesPerKiB = 10
+
+// ownerChangeCost is like changeCost, for a request that the caller makes as an account's owner.
+func ownerChangeCost(bodySize int) float64 {
+	startedKiB := max(1, (bodySize+1023)/1024)
+	return float64(ownerChangesPerKiB * startedKiB)
+}
+
 // chargeChange counts one write request against the caller's daily quota. It returns an error if the quota is
 // exhausted. Admins and quotaExemptActions are not charged.
 func (m *quotaManager) chargeChange(c *caller, act action, bodySize int) error {
@@ -139,14 +164,17 @@ func (m *quotaManager) chargeChange(c *caller, act action, bodySize int) error {
 
 	person := m.view.State().Person(c.key)
 	cost := changeCost(act, bodySize, func() int { return m.view.State().CountRetiredBy(person) }) // CountRetiredBy counts the user's deleted rooms and hooks
+	if c.actsAsOwner() {
+		cost = ownerChangeCost(bodySize)
+	}
 	usage, limits := m.usageAndLimits(person)
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if limits.Changes > 0 && usage.changes+cost > float64(limits.Changes) {
-		// The count drains steadily over a day, so the client may retry after the time that one change takes to drain.
+		// The count drains steadily over a day, so the client may retry after the time that this change takes to drain.
 		return problem.RateLimited(quotaExceededError(bus.Unavailable, c.access.User,
-			fmt.Sprintf("%d changes in a day", limits.Changes)), day/time.Duration(limits.Changes))
+			fmt.Sprintf("%d changes in a day", limits.Changes)), time.Duration(cost)*day/time.Duration(limits.Changes))
 	}
 	usage.changes += cost
 	return nil

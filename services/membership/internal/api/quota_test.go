@@ -17,7 +17,7 @@ func TestQuotaForReplacedFile(t *testing.T) {
 	s, _ := newTestServer(t, nil)
 	b := &quotaManager{
 		limits: bus.MemberLimits{Stored: 100}, view: s.auth.cfg.View, now: time.Now,
-		usage: map[bus.UserKey]*quotaUsage{},
+		usage: map[quotaHolder]*quotaUsage{},
 	}
 	store := func(size, old int64, want bus.Code) func() {
 		t.Helper()
@@ -44,7 +44,7 @@ func TestRoomGrowthIsChargedToCaller(t *testing.T) {
 	const limit = 512 << 20
 	b := &quotaManager{
 		limits: bus.MemberLimits{Reserved: limit}, view: s.auth.cfg.View, now: time.Now,
-		usage:        map[bus.UserKey]*quotaUsage{},
+		usage:        map[quotaHolder]*quotaUsage{},
 		clusterSpace: func(context.Context) (int64, int64) { return 0, 100 << 30 },
 	}
 	room := bus.Room{ID: "ops", Durable: true, Retention: bus.Retention{MaxBytes: 400 << 20}}
@@ -92,5 +92,41 @@ func TestChangeCost(t *testing.T) {
 	}
 	if successStatus > 4000 {
 		t.Errorf("a loop has made %d rooms in a month", successStatus)
+	}
+}
+
+func TestOwnersQuota(t *testing.T) {
+	s, _ := newTestServer(t, nil)
+	stopped := time.Now()
+	m := &quotaManager{
+		limits: bus.MemberLimits{Changes: 50}, view: s.auth.cfg.View, now: func() time.Time { return stopped },
+		usage: map[quotaHolder]*quotaUsage{},
+	}
+	c := &caller{access: &access.Access{}, target: target{account: "shop", standing: owner}}
+
+	for _, bodySize := range []int{0, 1 << 10, 2<<10 + 1} { // 10, 10 and 30 changes
+		if err := m.chargeChange(c, audit.AccountGrant, bodySize); err != nil {
+			t.Fatalf("%d bytes: %v", bodySize, err)
+		}
+	}
+	if m.chargeChange(c, audit.AccountGrant, 0) == nil {
+		t.Error("an owner exceeds the quota")
+	}
+	for _, removal := range []action{audit.AccountRevoke, audit.TokenRevoke, audit.WorkloadRevoke, audit.InviteWithdraw} {
+		if err := m.chargeChange(c, removal, 0); err != nil {
+			t.Errorf("%s: %v", removal, err)
+		}
+	}
+}
+
+func TestHomeUsersShareQuota(t *testing.T) {
+	holder := func(key byte, home bus.AppAccount) quotaHolder {
+		return quotaHolderOf(access.Person{First: bus.UserKey{key}, Home: home})
+	}
+	if holder(1, "shop") != holder(2, "shop") {
+		t.Error("each home user has their own quota")
+	}
+	if holder(1, "shop") == holder(2, "lab") || holder(1, "") == holder(2, "") {
+		t.Error("unrelated users share a quota")
 	}
 }

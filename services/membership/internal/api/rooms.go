@@ -140,7 +140,7 @@ func (r *createRoomRequest) target(c *caller) target {
 func (r *createRoomRequest) resolve(c *caller) error {
 	owner := r.target(c).user
 	if owner == (bus.UserKey{}) {
-		return userNotFound(r.Owner)
+		return c.userNotFound(r.Owner)
 	}
 	r.Owner = apibody.UserName(owner.NKey())
 	return nil

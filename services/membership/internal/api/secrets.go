@@ -67,8 +67,8 @@ func secretOperations() []operation {
 		writeOperation(route.Spec{
 			ID: "rotateLoginToken", Method: http.MethodPost, Path: "/v1/tokens/{id}/rotate", Tag: "users", Summary: "Rotate a login token",
 			Detail: "Creates a token with the same user, account, name and lifetime, and sets the time at which the old token " +
-				"expires and its connections are closed. Users can rotate their own tokens, and admins those of machine users. Save " +
-				"the secret in the response, because you can't retrieve it later. While a token has a working successor, another " +
+				"expires and its connections are closed. Users can rotate their own tokens, admins those of machine users, and " +
+				"an account's owners those of its services. Save the secret in the response, because you can't retrieve it later. While a token has a working successor, another " +
 				"request gets status 409, unless it has the same `secret`.",
 			Body: map[string]any{"overlap_seconds": 3600},
 			Response: bus.RotatedToken{

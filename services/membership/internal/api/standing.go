@@ -2,10 +2,10 @@ package api
 
 import (
 	"slices"
-	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/control/record"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/audit"
 )
 
 // standing is what a user's grant lets them do with an application account in the API. Each value includes the ones
@@ -18,18 +18,15 @@ const (
 	owner
 )
 
-// standingOf returns the standing of a user in an application account.
-func standingOf(user record.User, account bus.AppAccount, now time.Time) standing {
-	switch grant, isGranted := user.GrantFor(account, now); {
-	case !isGranted || !grant.MayInspectStreams():
-		return outsider
-	}
-	return viewer
-}
-
 // standingIn returns the caller's standing in an application account. Nobody has one in the account "".
 func (c *caller) standingIn(account bus.AppAccount) standing {
-	return standingOf(c.access.User, account, c.state.Now)
+	switch {
+	case access.Owns(c.state, c.key, account):
+		return owner
+	case access.Views(c.state, c.key, account):
+		return viewer
+	}
+	return outsider
 }
 
 // accountTarget returns the target of a request that concerns nothing but the given application account. Only requests
@@ -38,20 +35,24 @@ func (c *caller) accountTarget(account bus.AppAccount) target {
 	return target{account: account, standing: c.standingIn(account)}
 }
 
-// accountsWith returns the application accounts in which the caller has at least the given standing, sorted by name.
-func (c *caller) accountsWith(least standing) (accounts []bus.AppAccount) {
-	for _, grant := range c.access.User.ValidGrants(c.state.Now) {
-		if c.standingIn(grant.Account) >= least {
-			accounts = append(accounts, grant.Account)
-		}
+// accountsWith returns the application accounts in which the caller is at least a viewer or an owner, sorted by name.
+func (c *caller) accountsWith(least standing) []bus.AppAccount {
+	if least == owner {
+		return access.OwnedAccounts(c.state, c.key)
 	}
-	return accounts
+	return access.ViewedAccounts(c.state, c.key)
 }
 
 // standingNeeded lists the actions that are open to an account's viewers or owners, in requests that have an
 // accountTarget.
 var standingNeeded = map[action]standing{
 	appStatsList: viewer, loginList: viewer, connectionList: viewer, userAccess: viewer,
+
+	audit.AccountGrant: owner, grantPreview: owner, audit.AccountRevoke: owner, serviceCreate: owner,
+	audit.InviteCreate: owner, inviteList: owner, audit.InviteWithdraw: owner,
+	audit.TokenCreate: owner, audit.TokenRotate: owner, audit.TokenRevoke: owner,
+	audit.WorkloadSet: owner, audit.WorkloadRevoke: owner, workloadTest: owner, issuerList: owner,
+	audit.ConnectionKick: owner, auditList: owner,
 }
 
 // isAllowedByStanding reports whether the caller's standing in the target's account is enough for act.
@@ -59,6 +60,23 @@ func (t target) isAllowedByStanding(act action) bool {
 	needed, isOpen := standingNeeded[act]
 	return isOpen && t.standing >= needed
 }
+
+// explainDenial returns the error for a caller whose role doesn't allow act. That is denial, unless a standing in the
+// target's account would have allowed it.
+func (t target) explainDenial(act action, denial error) error {
+	switch {
+	case t.notFound != nil:
+		return t.notFound
+	case t.account != "" && standingNeeded[act] == owner:
+		return bus.E(bus.Forbidden, "only an admin or an owner of account %s may do this", t.account)
+	case t.account != "" && standingNeeded[act] == viewer:
+		return bus.E(bus.Forbidden, "only admins, auditors and users with full or read-only access to account %s may see this", t.account)
+	}
+	return denial
+}
+
+// actsAsOwner reports whether the caller may make the request only because they own an application account.
+func (c *caller) actsAsOwner() bool { return c.target.standing == owner && !c.isAdmin() }
 
 // checkStandingKept returns an error if the caller has lost a role or a standing since the request was first
 // authorized, and act depends on those. The permission check alone would miss that: a former owner may still list

@@ -49,8 +49,12 @@ type accessAnswer struct {
 	Access bus.AccessInfo `json:"access"`
 }
 
-func userNotFound(name apibody.UserName) error {
-	return bus.E(bus.NotFound, "no user %s", name).WithHint("unibusctl user list")
+func (c *caller) userNotFound(name apibody.UserName) error {
+	err := bus.E(bus.NotFound, "no user %s", name)
+	if c.isAdminOrAuditor() {
+		return err.WithHint("unibusctl user list")
+	}
+	return err.WithHint("ask them for their username, which unibusctl whoami shows")
 }
 
 // findUser looks up a user by username or key, subject to what the caller may see. Admins and auditors find every user.
@@ -68,7 +72,7 @@ func (c *caller) findUser(name apibody.UserName, room bus.RoomID) (record.User, 
 	case err == nil && isVisible:
 		return u, nil
 	}
-	return record.User{}, userNotFound(name)
+	return record.User{}, c.userNotFound(name)
 }
 
 // lookupUserKey returns the named user's key, or the zero key if the user is unknown or not visible to the caller. This
@@ -203,6 +207,9 @@ func (a *api) getUser(ctx context.Context, c *caller, in *userPath) (userAnswer,
 		detail.Grants = nil
 		detail.GroupLimits = nil
 		detail.DefaultAccount = ""
+		if c.standingIn(detail.Home) == outsider {
+			detail.Home = ""
+		}
 		detail.Invitations = []bus.RoomInvitation{}
 		detail.Consent = (*bus.Consent)(nil).WithNonNilLists() // empty lists
 	}
@@ -244,18 +251,27 @@ type patchUserRequest struct {
 
 // check rejects a request that changes nothing.
 func (r *patchUserRequest) check(*caller) error {
-	removesSomething := r.NoAccount || r.NoDefaultAccount || r.DisableKey
-	if r.Handle == nil && r.Role == nil && !r.ExpiresAt.Set && r.Budget == nil && r.Machine == nil && !removesSomething {
+	removesSomething := r.NoAccount || r.NoDefaultAccount || r.DisableKey || r.NoHome
+	if r.Handle == nil && r.Role == nil && !r.ExpiresAt.Set && r.Budget == nil && r.Machine == nil && r.Home == "" && !removesSomething {
 		return invalidf("nothing to change: set at least one of handle, role, expires_at, budget, machine or no_account")
 	}
 	return nil
+}
+
+// resolve keeps the name of a user who is released from their home, because that requires the request to name a key.
+func (r *patchUserRequest) resolve(c *caller) error {
+	if !r.NoHome {
+		return r.userPath.resolve(c)
+	}
+	_, err := c.findUser(r.User, "")
+	return err
 }
 
 func (a *api) patchUser(ctx context.Context, c *caller, in *patchUserRequest) (bus.Change, error) {
 	return c.admin.PatchUser(ctx, string(in.User), bus.UserPatch{
 		Handle: in.Handle, Role: in.Role, Expires: in.ExpiresAt.Set, ExpiresAt: in.ExpiresAt.Value, Budget: in.Budget,
 		Machine: in.Machine, NoAccount: in.NoAccount, NoDefaultAccount: in.NoDefaultAccount, DisableKey: in.DisableKey,
-		Revision: in.IfMatch.Revision(),
+		Home: in.Home, NoHome: in.NoHome, Revision: in.IfMatch.Revision(),
 	})
 }
 

@@ -41,10 +41,22 @@ type issuersAnswer struct {
 	Issuers []bus.IssuerInfo `json:"issuers"`
 }
 
-// listIssuers returns the trusted issuers of workload tokens, with the status of fetching their signing keys.
-func (a *api) listIssuers(ctx context.Context, c *caller, _ *struct{}) (issuersAnswer, error) {
+type issuersQuery struct{}
+
+func (*issuersQuery) target(c *caller) target { return c.anyOwnerTarget() }
+
+// listIssuers returns the trusted issuers of workload tokens, with the status of fetching their signing keys. An account's
+// owners get only what they need to write a workload login.
+func (a *api) listIssuers(ctx context.Context, c *caller, _ *issuersQuery) (issuersAnswer, error) {
 	all, err := c.admin.Issuers(ctx)
-	a.issuerKeys.FillStatus(all)
+	if c.isAdminOrAuditor() {
+		a.issuerKeys.FillStatus(all)
+		return issuersAnswer{all}, err
+	}
+
+	for i, issuer := range all {
+		all[i] = bus.IssuerInfo{V: issuer.V, Name: issuer.Name, URL: issuer.URL}
+	}
 	return issuersAnswer{all}, err
 }
 
@@ -58,15 +70,55 @@ type setWorkloadRequest struct {
 	apibody.SetWorkload
 }
 
+func (r *setWorkloadRequest) target(c *caller) target {
+	return c.userInAccountTarget(r.User, r.Account)
+}
+
+func (r *setWorkloadRequest) resolve(c *caller) error { return r.resolveTeammate(c, r.Account) }
+
 func (a *api) setWorkloadLogin(ctx context.Context, c *caller, in *setWorkloadRequest) (bus.Change, error) {
 	return c.admin.SetWorkloadLogin(ctx, string(in.User), string(in.Name), in.WorkloadRule, in.Replace)
 }
 
-func (a *api) revokeWorkloadLogin(ctx context.Context, c *caller, in *workloadPath) (bus.Change, error) {
+type revokeWorkloadRequest struct{ workloadPath }
+
+// target is the account of the workload login, if the caller owns that. Owners can't tell another account's login from a
+// missing one.
+func (r *revokeWorkloadRequest) target(c *caller) target {
+	u, _, _ := c.state.Find(string(r.User))
+	for _, login := range u.WorkloadLogins() {
+		if login.Name == string(r.Name) && c.standingIn(login.Account) == owner {
+			return c.userInAccountTarget(r.User, login.Account)
+		}
+	}
+
+	t := r.userPath.target(c)
+	if owned := c.accountsWith(owner); len(owned) > 0 {
+		t.notFound = bus.E(bus.NotFound, "%s has no workload login %s in an account that you own", r.User, r.Name).
+			WithHint("unibusctl workload list --account %s", owned[0])
+	}
+	return t
+}
+
+func (r *revokeWorkloadRequest) resolve(c *caller) error {
+	return r.resolveTeammate(c, c.target.account)
+}
+
+func (a *api) revokeWorkloadLogin(ctx context.Context, c *caller, in *revokeWorkloadRequest) (bus.Change, error) {
 	return c.admin.RevokeWorkloadLogin(ctx, string(in.User), string(in.Name))
 }
 
-func (a *api) testWorkloadToken(_ context.Context, c *caller, in *apibody.TestWorkloadToken) (bus.WorkloadTest, error) {
+type testWorkloadRequest struct {
+	apibody.TestWorkloadToken
+	Account bus.AppAccount `query:"app_account" json:"-" doc:"Ignore the workload logins of other application accounts."`
+}
+
+func (r *testWorkloadRequest) target(c *caller) target { return c.accountTarget(r.Account) }
+
+func (a *api) testWorkloadToken(_ context.Context, c *caller, in *testWorkloadRequest) (bus.WorkloadTest, error) {
+	if in.Account != "" {
+		return workload.ExplainInAccount(c.state, in.Account, in.Token), nil
+	}
 	return workload.Explain(c.state, in.Token), nil
 }
 
@@ -89,7 +141,8 @@ func workloadOperations() []operation {
 		readOperation(route.Spec{
 			ID: "listIssuers", Method: http.MethodGet, Path: "/v1/issuers", Tag: "users", Summary: "List the trusted token issuers",
 			Detail: "Requires the admin or auditor role. An issuer is a platform, such as Kubernetes or GitHub Actions, " +
-				"whose tokens its pods or CI jobs can use to log in to NATS.",
+				"whose tokens its pods or CI jobs can use to log in to NATS. The owners of an application account may call it " +
+				"too, but get only each issuer's name and URL.",
 			Response: issuersAnswer{[]bus.IssuerInfo{{Issuer: issuer, Logins: 1}}}, Errors: forbidden,
 		}, issuerList, (*api).listIssuers),
 		writeOperation(route.Spec{
@@ -121,7 +174,8 @@ func workloadOperations() []operation {
 		writeOperation(route.Spec{
 			ID: "setWorkloadLogin", Method: http.MethodPut, Path: "/v1/users/{user}/workloads/{name}", Tag: "users",
 			Summary: "Create or update a workload login",
-			Detail: "Requires the admin role. A workload login is a rule that lets pods or CI jobs connect as a machine " +
+			Detail: "Available to admins, and to an account's owners for its services. " +
+				"A workload login is a rule that lets pods or CI jobs connect as a machine " +
 				"user (service account) with a token from their platform. It lists the claims that the token must have. To " +
 				"identify the workload, these must include `sub`, or the platform's ID for the project: `repository_id`, " +
 				"`project_id`, `oidc.circleci.com/project-id` or `pipeline_id`. If you change the rule, connections that " +
@@ -131,13 +185,14 @@ func workloadOperations() []operation {
 		writeOperation(route.Spec{
 			ID: "revokeWorkloadLogin", Method: http.MethodDelete, Path: "/v1/users/{user}/workloads/{name}", Tag: "users",
 			Summary: "Revoke a workload login",
-			Detail: "Requires the admin role. A workload login is a rule that lets pods or CI jobs log in with a token " +
+			Detail: ownerNote + "A workload login is a rule that lets pods or CI jobs log in with a token " +
 				"from their platform. Connections that logged in under this rule are closed. " + auditNote,
 		}, http.StatusOK, audit.WorkloadRevoke, (*api).revokeWorkloadLogin),
 		readOperation(route.Spec{
 			ID: "testWorkloadToken", Method: http.MethodPost, Path: "/v1/workloads/test", Tag: "users",
 			Summary: "Test whether a platform's token would be accepted",
-			Detail: "Requires the admin role. Use it to find out why a pod or CI job can't log in with the token from its " +
+			Detail: "Available to admins, and with `app_account` to that account's owners. " +
+				"Use it to find out why a pod or CI job can't log in with the token from its " +
 				"platform, such as Kubernetes. Reports which checks the token passes, and the first one that it fails. No " +
 				"connection is made, and the token is neither stored nor logged.",
 			Body: map[string]any{"token": "eyJ..."}, Errors: forbidden,
