@@ -41,6 +41,7 @@ func TestAPI(t *testing.T) {
 		{"reusable invite creates several", a.testReusableInvite},
 		{"grants and login tokens", a.testGrantsAndTokens},
 		{"issuers and workload logins", a.testWorkloadLogins},
+		{"services", a.testServices},
 		{"room lifecycle", a.testRoomLifecycle},
 		{"single sign on provider", a.testSingleSignOnProvider},
 		{"hook lifecycle", a.testHookLifecycle},

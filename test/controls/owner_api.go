@@ -52,11 +52,11 @@ var ownerAPIControls = []Control{
 	{
 		"owner-api-home-users", "a user whom an owner has invited looks up other users and asks for rooms",
 		[]Edit{{apiDir + "/auth.go", "e.caller.checkHomeUserMayCall(e.op); err != nil", "e.caller.checkHomeUserMayCall(e.op); false"}},
-		[]Test{{Dir: "test/api", Name: "TestAccountBoundary/otter-guest", WantMessage: "want [403]"}},
+		[]Test{{Dir: "test/api", Name: "TestAccountBoundary/home_user", WantMessage: "want [403]"}},
 	},
 	{
 		"owner-api-home-shown", "any member learns which account another team's service belongs to",
 		[]Edit{{apiDir + "/users.go", "c.standingIn(detail.Home) == outsider", "false"}},
-		[]Test{{Dir: "test/api", Name: "TestAccountBoundary/otter-dev", WantMessage: `reveals "zebra"`}},
+		[]Test{{Dir: "test/api", Name: "TestAccountBoundary/member", WantMessage: `reveals "zebra"`}},
 	},
 }

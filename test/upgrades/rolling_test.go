@@ -50,12 +50,14 @@ func testRollingUpgrade(t *testing.T, release string) {
 
 	wantReleaseRestoresNewBackup(team.GrantWorld{World: w, T: t}, old)
 	checkFinished := tryLevel13(team.GrantWorld{World: w, T: t})
+	checkOwners := tryOwners(team.GrantWorld{World: w, T: t}, old)
 	mustRun(w, "cluster", "rollout", "finish", "--yes")
 	wantLevel(t, w, stream.NewestLevel)
 	checkFinished()
 	for _, check := range checks {
 		check()
 	}
+	checkOwners()
 	program.stopAndCheck()
 }
 
