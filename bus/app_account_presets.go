@@ -11,6 +11,8 @@ import (
 //
 //	publish:SUBJECT           publish to a stream, and get its acknowledgements
 //	consume:STREAM/CONSUMER   take and acknowledge the messages of a consumer that exists
+//	consume-shared:ACCOUNT/STREAM/CONSUMER
+//	                          the same, for a consumer that ACCOUNT shares with the user's account
 //	read-stream:STREAM        inspect a stream and its consumers, and get its messages; * means all streams
 //	read-bucket:BUCKET        get, list and watch the keys of a key-value bucket
 //	write-bucket:BUCKET       that, and put and delete keys
@@ -45,6 +47,7 @@ func presetKinds() []presetKind {
 	return []presetKind{
 		{name: "publish", target: "SUBJECT", subjects: publisherSubjects},
 		{name: "consume", target: "STREAM/CONSUMER", subjects: consumerSubjects, readsStream: true},
+		{name: consumeSharedKind, target: "ACCOUNT/STREAM/CONSUMER", subjects: sharedConsumerSubjects},
 		{name: readStreamKind, target: "STREAM or read-stream:*", subjects: streamInspectorSubjects, readsStream: true},
 		{name: "read-bucket", target: "BUCKET", subjects: bucketReaderSubjects, readsStream: true},
 		{name: "write-bucket", target: "BUCKET", subjects: bucketWriterSubjects, readsStream: true},
@@ -132,17 +135,53 @@ func publisherSubjects(subject string) (publish, subscribe []string, ok bool) {
 // consumerSubjects returns the subjects for fetching and acknowledging the messages of an existing consumer. ok is
 // false unless target has the form STREAM/CONSUMER.
 func consumerSubjects(target string) (publish, subscribe []string, ok bool) {
+	publish, ok = consumerSubjectsUnder("$JS.API", target)
+	return publish, nil, ok
+}
+
+// sharedConsumerSubjects returns the subjects for using a consumer that another account shares. ok is false unless target
+// has the form ACCOUNT/STREAM/CONSUMER.
+func sharedConsumerSubjects(target string) (publish, subscribe []string, ok bool) {
+	account, consumer, _ := strings.Cut(target, "/")
+	exporter, err := ParseAppAccount(account)
+	publish, ok = consumerSubjectsUnder(AppShare{From: exporter}.APIPrefix(), consumer)
+	return publish, nil, ok && err == nil
+}
+
+// consumerSubjectsUnder returns the publish subjects for the consumer STREAM/CONSUMER in target, for a client with that
+// JetStream API prefix.
+func consumerSubjectsUnder(apiPrefix, target string) (publish []string, ok bool) {
 	stream, consumer, _ := strings.Cut(target, "/")
 	streamAndConsumer := stream + "." + consumer
 	return []string{
-		accountInfo,                     // nats.js asks whether the account has JetStream
-		"$JS.API.STREAM.INFO." + stream, // nats.go and the nats CLI look the stream up first
-		"$JS.API.CONSUMER.INFO." + streamAndConsumer,
-		"$JS.API.CONSUMER.MSG.NEXT." + streamAndConsumer,
+		apiPrefix + ".INFO",                  // nats.js asks whether the account has JetStream
+		apiPrefix + ".STREAM.INFO." + stream, // nats.go and the nats CLI look the stream up first
+		apiPrefix + ".CONSUMER.INFO." + streamAndConsumer,
+		apiPrefix + ".CONSUMER.MSG.NEXT." + streamAndConsumer,
 		"$JS.ACK." + streamAndConsumer + ".>", // acks have this form because the servers' configuration pins js_ack_fc_v2
 		"$JS.FC." + streamAndConsumer + ".>",
-	}, nil, isJetStreamName(stream) && isJetStreamName(consumer)
+	}, isJetStreamName(stream) && isJetStreamName(consumer)
 }
+
+const consumeSharedKind = "consume-shared"
+
+// SharedConsumerPreset returns the preset with which a user of the importing account can use the consumer that s shares.
+func SharedConsumerPreset(s AppShare) Preset {
+	return Preset(consumeSharedKind + ":" + string(s.From) + "/" + s.Name())
+}
+
+// SharedConsumers returns the targets of r's consume-shared presets, each as ACCOUNT/STREAM/CONSUMER.
+func (r AccountRights) SharedConsumers() (targets []string) {
+	for _, p := range r.Presets {
+		if target, isShared := strings.CutPrefix(string(p), consumeSharedKind+":"); isShared {
+			targets = append(targets, target)
+		}
+	}
+	return targets
+}
+
+// HasSharedConsumerPreset reports whether r contains a consume-shared preset.
+func (r AccountRights) HasSharedConsumerPreset() bool { return len(r.SharedConsumers()) > 0 }
 
 // streamInspectorSubjects returns the subjects for reading a stream without changing it. They don't allow creating consumers: that
 // can block a work queue or make an interest stream keep messages, and the same subject also updates other clients' consumers.

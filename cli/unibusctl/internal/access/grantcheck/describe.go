@@ -50,7 +50,7 @@ func Describe(permissions bus.AccountRights) Description {
 		d.Publish += "; also replies, to any subject that a caller chooses"
 	}
 
-	d.Streams, d.StreamActions = c.describeStreams()
+	d.Streams, d.StreamActions = c.describeStreams(c.usableSharedConsumers(permissions))
 	return d
 }
 
@@ -110,8 +110,8 @@ func spellOutQueueGroups(patterns []string) (descriptions []string) {
 }
 
 // describeStreams returns a sentence about what the client can do with streams, and the streams that each action (such
-// as "read") is allowed on.
-func (c client) describeStreams() (string, map[string]StreamSet) {
+// as "read") is allowed on. sharedConsumers are the consumers of other accounts that the client can read.
+func (c client) describeStreams(sharedConsumers []string) (string, map[string]StreamSet) {
 	// Group the actions that apply to the same streams, to get clauses such as "can read and purge ORDERS".
 	streamsByAction := map[string]StreamSet{}
 	actionsByTarget := map[string][]string{}
@@ -138,6 +138,10 @@ func (c client) describeStreams() (string, map[string]StreamSet) {
 		clauses = append(clauses, "can "+joinWithAnd(actionsByTarget[target])+" "+target)
 	}
 
+	if len(sharedConsumers) > 0 {
+		clauses = append(clauses, "can read the shared consumer "+joinWithAnd(sharedConsumers))
+	}
+
 	// Mention the lesser ways to change a stream only if the client can't change all streams anyway.
 	if !streamsByAction["change"].All {
 		if set := c.streamsFor(changeConsumer).String(); set != "" {
@@ -160,6 +164,16 @@ func (c client) describeStreams() (string, map[string]StreamSet) {
 		clauses = append(clauses, "can fetch from any pull consumer with the acknowledgement +NXT")
 	}
 	return cmp.Or(strings.Join(clauses, "; "), "can't fetch, change or delete stored messages"), streamsByAction
+}
+
+// usableSharedConsumers returns the targets of the consume-shared presets that no deny rule keeps the client from reading.
+func (c client) usableSharedConsumers(permissions bus.AccountRights) []string {
+	return slices.DeleteFunc(permissions.SharedConsumers(), func(target string) bool {
+		exporter, name, _ := strings.Cut(target, "/")
+		stream, consumer, _ := strings.Cut(name, "/")
+		pull := bus.AppShare{From: bus.AppAccount(exporter)}.APIPrefix() + "." + pullEndpoint(stream, consumer)
+		return c.canPublish(pull) == No || c.canGetReplies() == No
+	})
 }
 
 func (c client) readableStreams() StreamSet {

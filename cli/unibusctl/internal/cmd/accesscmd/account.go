@@ -200,7 +200,7 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 			"  read-bucket:BUCKET      write-bucket:BUCKET\n" +
 			"  read-objects:STORE      write-objects:STORE\n" +
 			"  serve:NAME[/SUBJECT]    call:NAME[/SUBJECT]\n" +
-			"  read-stream:STREAM\n\n" +
+			"  read-stream:STREAM      consume-shared:ACCOUNT/STREAM/CONSUMER\n\n" +
 			"With presets, a new grant receives replies in a private inbox, whose prefix its clients must set. If they can't, add " +
 			"--allow-subscribe '_INBOX.>', which lets them read all clients' replies. To let a subscribe-only user join queue " +
 			"groups, add --allow-subscribe '> >'.\n\n" +

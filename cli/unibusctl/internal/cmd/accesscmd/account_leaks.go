@@ -13,7 +13,7 @@ import (
 // reportPermissions prints what a grant with subject patterns really allows, after a command has set it, and warns of
 // likely mistakes. fromFlags holds just the permissions on the command line. It prints nothing for other kinds of
 // grant.
-func reportPermissions(a *cmdutil.App, granted bus.AccountAccess, fromFlags bus.AccountRights) {
+func reportPermissions(ctx context.Context, a *cmdutil.App, granted bus.AccountAccess, fromFlags bus.AccountRights) {
 	if granted.Mode != bus.AccountPatterns || granted.IsSubscribeOnly() {
 		return
 	}
@@ -39,6 +39,7 @@ func reportPermissions(a *cmdutil.App, granted bus.AccountAccess, fromFlags bus.
 	}
 
 	warnOfPermissionPitfalls(a, granted)
+	warnOfLocalConsumerPresets(ctx, a, granted)
 }
 
 // warnOfPermissionPitfalls warns about patterns that deliver more than they seem to, and presets that a deny rule
@@ -84,7 +85,7 @@ func reportUserPermissions(
 		if g, ok := cmdutil.FindGrant(grants, account); ok {
 			granted = g.AccountAccess
 		}
-		reportPermissions(a, granted, *fromFlags)
+		reportPermissions(ctx, a, granted, *fromFlags)
 		reported = append(reported, granted)
 	}
 	return reported

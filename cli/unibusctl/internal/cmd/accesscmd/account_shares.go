@@ -3,6 +3,8 @@ package accesscmd
 import (
 	"context"
 	"errors"
+	"slices"
+	"strings"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
@@ -18,16 +20,30 @@ func showShares(a *cmdutil.App, shares []bus.AppShareInfo, grants []bus.GrantInf
 	return errors.Join(a.PrintText("\n"), cmdutil.ShowList(a, shares, cmdutil.ShareHeader(), cmdutil.ShareRow))
 }
 
-// readSharesOf returns the shares from and to the accounts of a user's grants. The shares are only additional information, so a
-// failure is just a warning.
-func readSharesOf(ctx context.Context, a *cmdutil.App, user string, grants []bus.GrantInfo) (shares []bus.AppShareInfo) {
+// warnOfLocalConsumerPresets warns about each consume preset in granted that names a consumer of another account.
+func warnOfLocalConsumerPresets(ctx context.Context, a *cmdutil.App, granted bus.AccountAccess) {
+	if !slices.ContainsFunc(granted.Presets, func(p bus.Preset) bool { return strings.HasPrefix(string(p), "consume:") }) {
+		return
+	}
+	for _, share := range readShares(ctx, a, bus.AppAccountQuery{Account: granted.Account}) {
+		cmdutil.WarnOfLocalConsumerPreset(a, granted, share.AppShare)
+	}
+}
+
+// readSharesOf returns the shares from and to the accounts of a user's grants.
+func readSharesOf(ctx context.Context, a *cmdutil.App, user string, grants []bus.GrantInfo) []bus.AppShareInfo {
 	if len(grants) == 0 {
 		return nil
 	}
+	return readShares(ctx, a, bus.AppAccountQuery{User: user})
+}
 
+// readShares returns the shares from and to the accounts that match q. The shares are only additional information, so a
+// failure is just a warning.
+func readShares(ctx context.Context, a *cmdutil.App, q bus.AppAccountQuery) []bus.AppShareInfo {
 	var list bus.AppAccountList
 	err := a.WithBackend(ctx, cmdutil.AccountsTimeout, func(ctx context.Context, b cmdutil.Backend) (err error) {
-		list, err = b.AppAccounts(ctx, bus.AppAccountQuery{User: user})
+		list, err = b.AppAccounts(ctx, q)
 		return err
 	})
 	if err != nil {

@@ -41,7 +41,7 @@ func ShareHeader() table.Row { return table.Row{"from", "to", "shares", "name", 
 func ShareRow(s bus.AppShareInfo) table.Row { return table.Row{s.From, s.To, s.Kind, s.Name(), s.As} }
 
 // WarnAboutShares prints warnings about shares (exports from one account to another): shares that some nodes lack, the
-// warnings that the cluster reported, and users whose grants don't let them reply to a shared service.
+// warnings that the cluster reported, and users whose grants don't let them use a share as they seem meant to.
 func WarnAboutShares(a *App, shares []bus.AppShareInfo, grants []bus.GrantInfo) {
 	printed := map[string]bool{} // two shares can have the same warning
 	for _, share := range shares {
@@ -64,7 +64,20 @@ func WarnAboutShares(a *App, shares []bus.AppShareInfo, grants []bus.GrantInfo) 
 					"the user needs permission to publish to %s. See unibusctl help sharing",
 					grant.Handle, share.To, share.Subject, protocol.ShareReplies)
 			}
+			WarnOfLocalConsumerPreset(a, grant.AccountAccess, share.AppShare)
 		}
+	}
+}
+
+// WarnOfLocalConsumerPreset warns if granted has a consume preset for the consumer that share imports. That preset reaches
+// only the account's own consumers.
+func WarnOfLocalConsumerPreset(a *App, granted bus.AccountAccess, share bus.AppShare) {
+	local := bus.Preset("consume:" + share.Name())
+	shared := bus.SharedConsumerPreset(share)
+	isImported := share.Kind == bus.ShareConsumer && share.To == granted.Account
+	if isImported && slices.Contains(granted.Presets, local) && !slices.Contains(granted.Presets, shared) {
+		a.Infof("WARNING: account %s: the preset %s doesn't reach the consumer that account %s shares. For that, use %s",
+			granted.Account, local, share.From, bus.Command("--preset %s", shared))
 	}
 }
 

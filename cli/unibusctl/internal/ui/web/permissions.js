@@ -16,7 +16,7 @@ const modes = {
   full: "Full: everything, including deleting streams",
 };
 const presets = ["publish:SUBJECT", "consume:STREAM/CONSUMER", "read-stream:STREAM", "read-bucket:BUCKET", "write-bucket:BUCKET", "read-objects:STORE",
-  "write-objects:STORE", "serve:NAME", "call:NAME"];
+  "write-objects:STORE", "serve:NAME", "call:NAME", "consume-shared:ACCOUNT/STREAM/CONSUMER"];
 const patternFields = { allow_publish: "Allow publishing to", allow_subscribe: "Allow subscribing to", deny_publish: "Deny publishing to", deny_subscribe: "Deny subscribing to" };
 
 /** @param {string} tag @param {object} props @returns {HTMLInputElement} */
