@@ -74,7 +74,7 @@ func checkDeniedLookup(a *account) {
 	}))
 }
 
-// The preset reaches the consumer of another account only with the pattern that the manual adds.
+// The consumer of another account needs the preset consume-shared, and a grant with consume says so.
 func checkSharedConsumer(a *account) {
 	a.must(errorOf(a.jetStream().CreateConsumer(a.t.Context(), "ORDERS", jetstream.ConsumerConfig{Durable: "to-stats"})))
 	a.administer("account", "grant", "stats", "app", "--preset", "consume:ORDERS/to-stats")
@@ -87,7 +87,7 @@ func checkSharedConsumer(a *account) {
 	if err := tryGoCall(a, u, consume); !errors.Is(err, nats.ErrPermissionViolation) {
 		a.t.Errorf("the preset alone is not refused: %v", err)
 	}
-	a.administer("account", "grant", "stats", "app", "--allow-publish", "$JS.shop.API.CONSUMER.>")
+	a.administer("account", "grant", "stats", "app", "--preset", "consume-shared:shop/ORDERS/to-stats")
 	a.must(tryGoCall(a, u, consume))
 }
 

@@ -25,7 +25,14 @@ func previewChange(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user 
 	if adjust != nil {
 		adjust(&consequences)
 	}
-	cmdutil.PrintNotes(a, consequences)
+	printPreview(ctx, a, b, before.User.NKey, consequences)
+}
+
+// printPreview prints the predicted consequences of a change for user, and who is using the logins that would end.
+func printPreview(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string, c bus.Consequences) {
+	cmdutil.PrintNotes(a, c)
+	fillLastUse(ctx, b, user, c.Ended.Tokens)
+	printLoginsInUse(ctx, a, b, bus.ConnectionQuery{User: user}, c.Ended)
 }
 
 // previewBeforePrompt prints the side effects that edit would have on user, if the command is about to ask a person for
@@ -61,17 +68,20 @@ func confirmEndedLogins(ctx context.Context, a *cmdutil.App, user string, edit c
 	}
 
 	// Ignore errors here. The change itself reports its own.
-	var ended bus.Credentials
+	endsLogins := false
 	_ = a.WithBackend(ctx, previewTimeout, func(ctx context.Context, b cmdutil.Backend) error {
 		before, err := b.UserAccess(ctx, user)
-		ended = consequence.Predict(before, edit, cmdutil.ClusterNow(a)).Ended
+		ended := consequence.Predict(before, edit, cmdutil.ClusterNow(a)).Ended
+		endsLogins = len(ended.Tokens)+len(ended.Workloads) > 0
+		if endsLogins {
+			printPreview(ctx, a, b, before.User.NKey, bus.Consequences{Ended: ended})
+		}
 		return err
 	})
 
-	if len(ended.Tokens)+len(ended.Workloads) == 0 {
+	if !endsLogins {
 		return nil
 	}
-	cmdutil.PrintNotes(a, bus.Consequences{Ended: ended})
 	return a.Confirm(question)
 }
 

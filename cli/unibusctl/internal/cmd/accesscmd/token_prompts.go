@@ -92,23 +92,13 @@ func tokenRevokeQuestion(ctx context.Context, a *cmdutil.App, id string) string 
 }
 
 func printTokenConnections(a *cmdutil.App, token bus.LoginTokenInfo, connections bus.ConnectionList) {
-	total := len(connections.Connections)
-	usingToken := slices.DeleteFunc(connections.Connections, func(c bus.ConnectionInfo) bool { return c.Token != token.ID })
-	a.Infof("%s has %s. Revoking this token for %s will close %d.",
-		token.Handle, wording.Pluralize(total, "open connection"), tokenTarget(token), len(usingToken))
-	printConnectionsToClose(a, usingToken, connections.Missing)
-}
-
-// printConnectionsToClose lists the first few connections. missing lists the nodes whose connections are unknown.
-func printConnectionsToClose(a *cmdutil.App, connections []bus.ConnectionInfo, missing []string) {
-	const maxListed = 5
-	for _, c := range connections[:min(len(connections), maxListed)] {
-		a.Infof("- %s from %s", wording.OneLine(cmdutil.DescribeClient(c)), c.Address)
+	usingToken := connectionsWithToken(connections, token.ID)
+	warning := ""
+	if len(usingToken) > 0 {
+		warning = "WARNING: "
 	}
-	if len(connections) > maxListed {
-		a.Infof("- and %d more", len(connections)-maxListed)
-	}
-	if len(missing) > 0 {
-		a.Infof("There may be more, because %s didn't respond.", strings.Join(missing, " and "))
-	}
+	a.Infof("%s%s has %s. Revoking this token for %s will close %d.",
+		warning, token.Handle, wording.Pluralize(len(connections.Connections), "open connection"), tokenTarget(token), len(usingToken))
+	printConnectionsToClose(a, usingToken)
+	noteUnknownConnections(a, connections)
 }

@@ -3,9 +3,9 @@ package accesscmd
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/lists"
 	"unibus.internal/cli/unibusctl/internal/access/consequence"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/internal/wording"
@@ -70,8 +70,9 @@ func printKeyConnections(ctx context.Context, a *cmdutil.App, b cmdutil.Backend,
 		return
 	}
 
-	usingKey := slices.DeleteFunc(connections.Connections, func(c bus.ConnectionInfo) bool { return c.Token != "" || c.Workload != "" })
+	usingKey := lists.Filter(connections.Connections, usesKey)
 	a.Infof("The key of %s has %s. Applications that only use it from time to time aren't shown.",
 		u.Handle, wording.Pluralize(len(usingKey), "open connection"))
-	printConnectionsToClose(a, usingKey, connections.Missing)
+	printConnectionsToClose(a, usingKey)
+	noteUnknownConnections(a, connections)
 }
