@@ -74,7 +74,7 @@ func checkDeniedLookup(a *account) {
 	}))
 }
 
-// The consumer of another account needs the preset consume-shared, and a grant with consume says so.
+// The consumer of another account needs the preset consume-shared.
 func checkSharedConsumer(a *account) {
 	a.must(errorOf(a.jetStream().CreateConsumer(a.t.Context(), "ORDERS", jetstream.ConsumerConfig{Durable: "to-stats"})))
 	a.administer("account", "grant", "stats", "app", "--preset", "consume:ORDERS/to-stats")

@@ -70,7 +70,8 @@ func requireLevel13(state access.State) error {
 	if state.Level >= stream.Level13 {
 		return nil
 	}
-	err := bus.E(bus.Conflict, "the cluster can't store account owners, home accounts or delegated grants until its upgrade is finished")
+	err := bus.E(bus.Conflict, "the cluster can't store account owners, home accounts, delegated grants or the preset "+
+		"consume-shared until its upgrade is finished")
 	err.Err = errUnstorable
 	return err.WithReason(bus.ReasonOwnersNeedUpgrade).WithHint("unibusctl cluster rollout finish")
 }

@@ -74,9 +74,10 @@ func (u User) IsDelegated(account bus.AppAccount) bool {
 }
 
 // NeedsLevel13 reports whether a service of an earlier release would drop or misread a part of r.
-func NeedsLevel13(r bus.AccountRights) bool { return r.Owner }
+func NeedsLevel13(r bus.AccountRights) bool { return r.Owner || r.HasSharedConsumerPreset() }
 
-// UsesOwners reports whether u's record has anything that exists only for account owners, and so needs storage level 13.
+// UsesOwners reports whether u's record has anything that exists only for account owners, or other permissions that need
+// storage level 13.
 func (u User) UsesOwners() bool {
 	for _, first := range u.AccountGrants() {
 		for g := &first; g != nil; g = g.Afterwards {

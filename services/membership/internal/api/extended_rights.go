@@ -44,7 +44,7 @@ func (s rightsSupport) understands(r bus.AccountRights) bool {
 }
 
 // needsOwnersFeature reports whether only a client with protocol.OwnersFeature can read r.
-func needsOwnersFeature(r bus.AccountRights) bool { return r.Owner }
+func needsOwnersFeature(r bus.AccountRights) bool { return r.Owner || r.HasSharedConsumerPreset() }
 
 // maskUnknownRights returns a copy of response in which every bus.AccountRights that the client doesn't understand has
 // the mode bus.AccountExtended, so that the client can't misread it. The values are found by reflection, so that no
