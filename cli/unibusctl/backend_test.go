@@ -135,7 +135,7 @@ func TestUnconfirmedChangeExits3(t *testing.T) {
 		t.Errorf("api: exit %d: %q %q", code, out, errw)
 	}
 	for _, tt := range []struct{ command, missing, next string }{
-		{"user revoke alice --yes", "n3", "repeat unibusctl user revoke to confirm it; only if the node is switched off permanently: unibusctl cluster forget n3"},
+		{"user revoke alice --yes", "n3", "repeat unibusctl user revoke to confirm it; only if the node is switched off permanently, an operator runs: unibusctl cluster forget n3"},
 		{"user revoke alice --yes", bus.UnknownNodes, "repeat unibusctl user revoke to confirm it"},
 		{"room create ops", "", "repeat unibusctl room create to complete it; if the room exists already, it is complete"},
 	} {

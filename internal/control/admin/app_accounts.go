@@ -223,7 +223,7 @@ func checkServersHave(account bus.AppAccount, servers map[string]sys.AppAccounts
 			WithHint("unibusctl account list; to declare one: unibusctl help declare-accounts")
 	case len(lacking) > 0:
 		return bus.E(bus.Conflict, "account %s has not reached %s yet", account, strings.Join(lacking, " and ")).
-			WithHint("unibusctl cluster apply")
+			WithHint("an operator runs: unibusctl cluster apply")
 	}
 	return nil
 }

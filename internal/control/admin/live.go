@@ -339,7 +339,7 @@ func isLogFailure(err error) bool {
 // unrecordedError returns the error for a change that isn't made, because writing its audit entry failed with cause.
 func unrecordedError(cause error) error {
 	rejection := bus.E(bus.Unavailable, "the audit cannot be written, so nothing was changed: %w", cause).
-		WithHint("unibusctl cluster status; if all nodes are healthy: unibusctl doctor")
+		WithHint("unibusctl cluster status; if all nodes are healthy, an admin runs: unibusctl doctor")
 	rejection.Err = errors.Join(ErrUnrecorded, cause)
 	return rejection
 }

@@ -320,8 +320,11 @@ func (a *Attempt) withdrawInvite(ctx context.Context, id string) (info bus.Invit
 
 		switch {
 		case inv.Status == bus.InviteUsed && !isAbandonedInvite(a.State(), inv):
-			return info, false, bus.E(bus.Conflict, "invite %s was used by %s", id, inv.UsedBy).
-				WithHint("unibusctl user revoke %s", inv.UsedBy)
+			usedErr := bus.E(bus.Conflict, "invite %s was used by %s", id, inv.UsedBy)
+			if inv.Home != "" { // the caller may be an owner, who can't revoke a user
+				return info, false, usedErr.WithHint("unibusctl account revoke %s %s", inv.Home, inv.UsedBy)
+			}
+			return info, false, usedErr.WithHint("unibusctl user revoke %s", inv.UsedBy)
 		case inv.Status == bus.InviteWithdrawn:
 			return inv.info(rev), true, nil
 		}

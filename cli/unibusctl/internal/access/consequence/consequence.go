@@ -39,6 +39,9 @@ func (n Note) String() string {
 // Describe returns the notes about a change's consequences. It leaves out what is obvious from the command's name, such
 // as that revoking a user ends their key.
 func Describe(c bus.Consequences) []Note {
+	var inviteeNotes []Note
+	inviteeNotes, c.Left.UnmarkedUsers = describeOwnersInvitees(c.Grants, c.Left.UnmarkedUsers)
+
 	return slices.Concat(
 		describeGrants(c.Grants),
 		describeEnded("Ends permanently", c.Ended),
@@ -46,6 +49,7 @@ func Describe(c bus.Consequences) []Note {
 		describeStillEnded(c.StillEnded),
 		describeLeftRunning(c.LeftIn),
 		describeKnownCredentials(c.Left),
+		inviteeNotes,
 	)
 }
 

@@ -68,6 +68,10 @@ func CreateTokenCommand(t bus.LoginTokenInfo) string {
 // describeKeyReplacement returns notes for an admin who is taking away a user's access. They warn that the user may
 // still have the key of u, a machine user, and list the steps that retire the key without an outage.
 func describeKeyReplacement(u bus.UserInfo) []Note {
+	if u.Home != "" { // it joined with an owner's invite, and a copy of it would be free of its home
+		return []Note{describeInvitees(u.Home, []string{string(u.Handle)})}
+	}
+
 	firstStep := "1. If an application logs in with this key, switch it to a token, or to a second machine user"
 	secondStep := Note{Text: "2. After replacing any of its tokens listed above, disable the key", Command: DisableKeyCommand(u), IsStep: true}
 	if u.Role == bus.Admin || u.Kind().UsesSSO() { // their keys can't be disabled

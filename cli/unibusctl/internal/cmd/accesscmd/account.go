@@ -9,7 +9,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/access/consequence"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/join"
@@ -23,7 +22,8 @@ func AccountCommand(a *cmdutil.App, inventoryCommands []*cli.Command) *cli.Comma
 	return &cli.Command{
 		Name: "account", Usage: "manage NATS accounts for your applications",
 		Description: "An application account is an ordinary NATS account with its own subjects and streams. An operator adds the " +
-			"account to the cluster, then admins give users access to it. For a walkthrough, run `unibusctl help accounts`.",
+			"account to the cluster, then admins or the account's owners give users access to it. For a walkthrough, run " +
+			"`unibusctl help accounts`.",
 		Subcommands: slices.Concat(
 			[]*cli.Command{accountListCommand(a), accountShowCommand(a)},
 			inventoryCommands,
@@ -169,6 +169,7 @@ type accountGrantOptions struct {
 	change      bus.GrantChange
 	permissions permissionFlagSet
 	expires     *cmdutil.Deadline
+	owner       bool
 	dryRun      bool
 }
 
@@ -192,6 +193,9 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 			"against mistakes, but don't isolate the users of an account from each other.\n\n" +
 			"To give a user more permissions temporarily, add --expires. When that time is up, the user's previous permissions " +
 			"apply again.\n\n" +
+			"To let a team lead manage the account's users, services and tokens, add --owner. To take that away again, use --full. " +
+			"Owners can restrict or revoke a grant that an admin has made, but can widen or restore it only if the admin adds " +
+			"--delegate. See `unibusctl help account-owners`.\n\n" +
 			"When a user reaches --max-connections, new connections are closed and existing ones stay open.\n\n" +
 			"If the user has access through a single sign-on group and you only narrow their permissions, the access stays tied to the " +
 			"group and ends when they leave it. To give them more than the group does, add --expires, which can be never.\n\n" +
@@ -206,10 +210,13 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 			"groups, add --allow-subscribe '> >'.\n\n" +
 			"   unibusctl account grant shop alice\n" +
 			"   unibusctl account grant shop carol --read-only\n" +
+			"   unibusctl account grant shop ann --owner\n" +
 			"   unibusctl account grant shop web --preset read-bucket:carts\n" +
 			"   unibusctl account grant shop bob --subscribe-only --expires 8h\n" +
 			"   unibusctl account grant shop web --default --full --deny-publish '$JS.API.STREAM.DELETE.>'",
 		Flags: append(o.permissions.flags(),
+			&cli.BoolFlag{Name: "owner", Usage: "give full access, and let the user manage who else has access; admins only", Destination: &o.owner},
+			&cli.BoolFlag{Name: "delegate", Usage: "let the account's owners control this grant; admins only", Destination: &o.change.Delegate},
 			&cli.StringFlag{
 				Name: "expires", Usage: "when the grant expires: a `TIME`, a duration (8h, 30d) or never",
 				Action: cmdutil.ParseIntoNew(&o.expires, a.ParseDeadlineOrNever),
@@ -237,14 +244,14 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 				return printGrantPlan(c.Context, a, o)
 			}
 
-			if o.change.FollowGroups {
-				const question = "none of the user's groups gives access to this account, so they will lose access. Continue?"
-				if err := confirmEndedLogins(c.Context, a, o.user, consequence.FollowGroups(o.account), question); err != nil {
-					return err
-				}
+			if err := o.confirm(c.Context, a); err != nil {
+				return err
 			}
 			if err := runAccountGrant(c.Context, a, o); err != nil {
 				return err
+			}
+			if o.owner {
+				noteImports(c.Context, a, o.account)
 			}
 			reportInboxPrefixes(a, reportUserPermissions(c.Context, a, o.user, o.change.Rights, o.account)...)
 			return nil
@@ -264,6 +271,12 @@ func (o *accountGrantOptions) applyFlags(c *cli.Context) error {
 	flagChange, err := o.permissions.grantChange()
 	if err != nil {
 		return err
+	}
+	if o.owner {
+		if flagChange.Rights != nil && flagChange.Rights.Mode != bus.AccountFull {
+			return clierr.Usagef("an owner has full access to the account, so --owner can't be combined with flags that restrict permissions")
+		}
+		flagChange = record.GrantExactly(bus.OwnerRights())
 	}
 	o.change.Rights = flagChange.Rights
 	o.change.Amend = flagChange.Amend
@@ -299,7 +312,7 @@ func accountRevokeCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl account revoke shop bob --yes",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&account, bus.ParseAppAccount), cmdutil.ParseInto(&user, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error {
-			previewBeforePrompt(c.Context, a, user, consequence.RevokeAccount(account), omitKnownCredentials)
+			previewAccountRevoke(c.Context, a, account, user)
 			return a.PromptAndMakeChange(c.Context, fmt.Sprintf("revoke the access of user %s to account %s?", user, account),
 				func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
 					return b.RevokeAccount(ctx, account, user)
@@ -352,7 +365,7 @@ func runAccountContext(ctx context.Context, a *cmdutil.App, o accountContextOpti
 		if me.Role == bus.Admin {
 			return noGrantErr.WithHint("unibusctl account grant %s %s --read-only", o.account, me.Handle)
 		}
-		return noGrantErr.WithHint("ask an admin to run: unibusctl account grant %s %s --read-only", o.account, me.Handle)
+		return noGrantErr.WithHint("ask an admin or an owner of the account to run: unibusctl account grant %s %s --read-only", o.account, me.Handle)
 	}
 
 	natsContext, label := join.NATSContext{URL: a.Settings.NATSURL, CA: a.Settings.CA, NKey: a.Settings.Identity}.ForAccount(&a.Console, me.Handle, grant)
@@ -375,6 +388,9 @@ func describeGrant(g bus.GrantInfo) string {
 	if g.Limited { // an admin has narrowed what the groups give
 		text += ", limited"
 	}
+	if g.Delegated {
+		text += ", delegated"
+	}
 	if g.Default { // the user's default account
 		text += ", default"
 	}
@@ -388,6 +404,8 @@ func describeGrant(g bus.GrantInfo) string {
 func describeAccountAccess(granted bus.AccountAccess) string {
 	extent := string(granted.Mode)
 	switch {
+	case granted.Owner:
+		return "ownership of account " + string(granted.Account)
 	case granted.IsReadOnly():
 		extent = "read-only"
 	case granted.IsSubscribeOnly():

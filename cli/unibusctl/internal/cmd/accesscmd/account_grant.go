@@ -7,8 +7,10 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/access/consequence"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/dialog"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/wording"
 )
 
@@ -49,11 +51,43 @@ func printGrantPlan(ctx context.Context, a *cmdutil.App, o accountGrantOptions) 
 		return cmdutil.ExplainDryRunError(err)
 	}
 
+	if o.owner {
+		noteImports(ctx, a, o.account)
+	}
+
 	var details []string
+	if o.change.Delegate {
+		details = append(details, "The account's owners control the grant")
+	}
 	if o.change.Default {
 		details = append(details, "The account becomes the user's default account")
 	}
 	return cmdutil.PrintAccessPlan(a, fmt.Sprintf("grant account %s to %s", o.account, preview.Handle), details, preview)
+}
+
+// confirm asks a person at a terminal before a change that ends access although its flags don't say so.
+func (o accountGrantOptions) confirm(ctx context.Context, a *cmdutil.App) error {
+	if o.change.FollowGroups {
+		const question = "none of the user's groups gives access to this account, so they will lose access. Continue?"
+		return confirmEndedLogins(ctx, a, o.user, consequence.FollowGroups(o.account), question)
+	}
+
+	// --expires alone says that the access ends. With permission flags, it usually means that only those do.
+	if o.expires == nil || o.change.Rights == nil || !cmdutil.IsAttended(a) {
+		return nil
+	}
+	preview, _ := o.preview(ctx, a) // the change reports its own errors
+	if len(preview.Before) == 0 || len(preview.After) == 0 {
+		return nil
+	}
+	oldEnd := preview.Before[len(preview.Before)-1].ExpiresAt
+	newEnd := preview.After[len(preview.After)-1].ExpiresAt
+	if !record.ExpiresLater(oldEnd, newEnd) {
+		return nil
+	}
+	warning := fmt.Sprintf("%s won't get their present permissions back. At %s, they lose all access to account %s, and their "+
+		"tokens for it stop working", preview.Handle, wording.FormatTime(newEnd), o.account)
+	return warnAndConfirm(a, warning, "change the grant?")
 }
 
 // runAccountGrant creates or changes a user's grant for an account. It then prints what the result does not show: when
@@ -76,6 +110,10 @@ func runAccountGrant(ctx context.Context, a *cmdutil.App, o accountGrantOptions)
 			warnOfDroppedDenies(a, before, after)
 		}
 		reportGrantLifetime(a, before, after)
+		if before.Delegated && after.Account != "" && !after.Delegated && !after.Owner {
+			a.Infof("The account's owners can no longer widen or restore this grant. To hand it back to them: %s",
+				bus.Command("unibusctl account grant %s %s --delegate", o.account, after.Handle))
+		}
 		a.PrintNote(cmdutil.ReplicaStatusLine(ctx, b))
 	})
 }

@@ -39,7 +39,32 @@ func reportPermissions(ctx context.Context, a *cmdutil.App, granted bus.AccountA
 	}
 
 	warnOfPermissionPitfalls(a, granted)
-	warnOfLocalConsumerPresets(ctx, a, granted)
+	warnOfPresetTargets(ctx, a, granted)
+}
+
+// warnOfPresetTargets warns about presets that don't fit the account's streams, or the consumers that it imports.
+func warnOfPresetTargets(ctx context.Context, a *cmdutil.App, granted bus.AccountAccess) {
+	namesTarget := func(p bus.Preset) bool { return p != bus.ReadAllStreams }
+	if !slices.ContainsFunc(granted.Presets, namesTarget) {
+		return
+	}
+
+	// These are only warnings about a change that may be made already, so a slow node mustn't hold up the command.
+	var list bus.AppAccountList
+	_ = a.WithBackend(ctx, previewTimeout, func(ctx context.Context, b cmdutil.Backend) (err error) {
+		list, err = b.AppAccounts(ctx, bus.AppAccountQuery{Account: granted.Account})
+		return err
+	})
+
+	for _, account := range list.Accounts {
+		hasAllStreams := account.Declared && account.AllUsers && len(list.Missing) == 0
+		for _, warning := range grantcheck.TargetWarnings(granted.AccountRights, account, hasAllStreams) {
+			a.Infof("WARNING: %s.", warning)
+		}
+		for _, share := range account.Shares {
+			cmdutil.WarnOfLocalConsumerPreset(a, granted, share.AppShare)
+		}
+	}
 }
 
 // warnOfPermissionPitfalls warns about patterns that deliver more than they seem to, and presets that a deny rule
@@ -74,13 +99,13 @@ func reportUserPermissions(
 		return nil
 	}
 
-	// Read the whole grants, because they keep the patterns that the command didn't mention. The change is already
-	// made, so if the read fails, just fall back on the flags.
-	grants, _ := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.GrantInfo, error) {
-		return b.Grants(ctx, bus.GrantQuery{User: user})
-	})
-
 	for _, account := range accounts {
+		// Read the whole grant, because it keeps the patterns that the command didn't mention. The change is already
+		// made, so if the read fails, just fall back on the flags.
+		grants, _ := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.GrantInfo, error) {
+			return b.Grants(ctx, bus.GrantQuery{Account: account, User: user})
+		})
+
 		granted := bus.AccountAccess{Account: account, AccountRights: *fromFlags}
 		if g, ok := cmdutil.FindGrant(grants, account); ok {
 			granted = g.AccountAccess

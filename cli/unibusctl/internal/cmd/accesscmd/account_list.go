@@ -26,7 +26,8 @@ func accountListCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "list", Usage: "list the accounts, with their usage and limits",
 		Description: "Lists application accounts with their users, connections, streams and disk usage. Admins and auditors see every " +
-			"application account. Other users see the accounts they have access to. Exits with code 3 if a node doesn't respond.\n\n" +
+			"application account. Other users see the accounts they have access to, and need full or read-only access to count an " +
+			"account's users. Exits with code 3 if a node doesn't respond.\n\n" +
 			"   unibusctl account list",
 		Action: func(c *cli.Context) error {
 			return a.WithBackend(c.Context, cmdutil.AccountsTimeout, func(ctx context.Context, b cmdutil.Backend) error {
@@ -34,9 +35,35 @@ func accountListCommand(a *cmdutil.App) *cli.Command {
 				if err != nil {
 					return err
 				}
+				defer noteHiddenUsers(a, hiddenUsersOf(ctx, a, b, list.Accounts))
 				return cmp.Or(printAccounts(a, list), cmdutil.CheckAccountsComplete(list))
 			})
 		},
+	}
+}
+
+// hiddenUsersOf returns the names of the accounts in which the cluster counts and lists only the caller.
+func hiddenUsersOf(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, accounts []bus.AppAccountInfo) (hidden []string) {
+	for _, account := range accounts {
+		if !account.AllUsers {
+			hidden = append(hidden, string(account.Name))
+		}
+	}
+	if len(hidden) == 0 {
+		return nil
+	}
+
+	// A node of the previous release never sets AllUsers, but shows admins and auditors everyone.
+	if c, _ := readCaller(ctx, a, b); c.seesEverything() {
+		return nil
+	}
+	return hidden
+}
+
+// noteHiddenUsers says that the output counts or lists only the caller as a user of these accounts.
+func noteHiddenUsers(a *cmdutil.App, accounts []string) {
+	if len(accounts) > 0 {
+		a.Infof("Only you are shown as a user of %s. Seeing an account's other users needs full or read-only access.", strings.Join(accounts, ", "))
 	}
 }
 
@@ -108,7 +135,7 @@ func warnAboutAccount(a *cmdutil.App, account bus.AppAccountInfo) {
 			account.Name, bus.Command("unibusctl account show %s", account.Name))
 	case len(account.MissingOn) > 0:
 		a.Infof("WARNING: account %s is missing on %s: to add the "+
-			"account there, run %s", account.Name, strings.Join(account.MissingOn, " and "), cmdutil.ApplyHint(a))
+			"account there, an operator runs %s", account.Name, strings.Join(account.MissingOn, " and "), cmdutil.ApplyHint(a))
 	}
 
 	if account.Reservations != nil {
@@ -153,8 +180,8 @@ func accountShowCommand(a *cmdutil.App) *cli.Command {
 	var name bus.AppAccount
 	return &cli.Command{
 		Name: "show", ArgsUsage: "ACCOUNT", Usage: "show an account's limits, usage, users and streams",
-		Description: "Use this command to see how full an account is and who can connect to it. Sizes include every replica. If you aren't " +
-			"an admin or auditor, you see only your own access.\n\nExits with code 3 if a node doesn't respond.\n\n" +
+		Description: "Use this command to see how full an account is and who can connect to it. Sizes include every replica. To see " +
+			"other users, you need full or read-only access to the account, or must be an admin or auditor.\n\nExits with code 3 if a node doesn't respond.\n\n" +
 			"   unibusctl account show shop",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&name, bus.ParseAppAccount)),
 		Action: func(c *cli.Context) error {
@@ -181,6 +208,7 @@ func runAccountShow(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, name
 	if detail.Grants, err = b.Grants(ctx, bus.GrantQuery{Account: name}); err != nil {
 		return err
 	}
+	defer noteHiddenUsers(a, hiddenUsersOf(ctx, a, b, list.Accounts))
 
 	if a.JSON {
 		detail.Described = []describedGrant{}
@@ -255,6 +283,9 @@ func showAccountUsers(a *cmdutil.App, grants []bus.GrantInfo) error {
 		if g.IsReadOnly() && a.IsPretty() { // scripts rely on the mode's name
 			rights = "read-only"
 		}
+		if g.Owner && a.IsPretty() {
+			rights = bus.OwnerTerm
+		}
 		if g.IsSubscribeOnly() {
 			rights = string(bus.AccountSubscribeOnly)
 		}
@@ -278,7 +309,19 @@ func grantNotes(a *cmdutil.App, g bus.GrantInfo) []string {
 	if g.MaxConnections != 0 {
 		notes = append(notes, g.MaxConnections.String())
 	}
-	if g.Default {
+	if g.Owner && !a.IsPretty() { // a pipe's rights column has only the mode
+		notes = append(notes, bus.OwnerTerm)
+	}
+	if g.Owner && g.GrantedBy == bus.SSOActor {
+		notes = append(notes, "through a group")
+	}
+	if g.Home {
+		notes = append(notes, "home")
+	}
+	if g.Delegated {
+		notes = append(notes, "delegated")
+	}
+	if g.Default && !g.Home { // a home is always the default
 		notes = append(notes, "default")
 	}
 	if g.IsSubscribeOnlyWithQueueGroups() {

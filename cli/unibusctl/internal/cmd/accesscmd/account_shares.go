@@ -3,8 +3,6 @@ package accesscmd
 import (
 	"context"
 	"errors"
-	"slices"
-	"strings"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
@@ -18,16 +16,6 @@ func showShares(a *cmdutil.App, shares []bus.AppShareInfo, grants []bus.GrantInf
 	}
 	defer cmdutil.WarnAboutShares(a, shares, grants)
 	return errors.Join(a.PrintText("\n"), cmdutil.ShowList(a, shares, cmdutil.ShareHeader(), cmdutil.ShareRow))
-}
-
-// warnOfLocalConsumerPresets warns about each consume preset in granted that names a consumer of another account.
-func warnOfLocalConsumerPresets(ctx context.Context, a *cmdutil.App, granted bus.AccountAccess) {
-	if !slices.ContainsFunc(granted.Presets, func(p bus.Preset) bool { return strings.HasPrefix(string(p), "consume:") }) {
-		return
-	}
-	for _, share := range readShares(ctx, a, bus.AppAccountQuery{Account: granted.Account}) {
-		cmdutil.WarnOfLocalConsumerPreset(a, granted, share.AppShare)
-	}
 }
 
 // readSharesOf returns the shares from and to the accounts of a user's grants.
@@ -47,7 +35,7 @@ func readShares(ctx context.Context, a *cmdutil.App, q bus.AppAccountQuery) []bu
 		return err
 	})
 	if err != nil {
-		a.Infof("WARNING: subjects shared with or by the user's accounts are not shown, because they couldn't be loaded: %v", err)
+		a.Infof("WARNING: what the accounts share with each other is not shown, because it couldn't be loaded: %v", err)
 	}
 	return cmdutil.SharesIn(list)
 }

@@ -419,7 +419,7 @@ func fetchAccountInfo(ctx context.Context, a *cmdutil.App, name bus.AppAccount) 
 
 	account = list.Accounts[0]
 	if len(account.MissingOn) > 0 {
-		a.Infof("WARNING: account %s is missing on %s, so logins to the account are refused there. To fix that, run: %s",
+		a.Infof("WARNING: account %s is missing on %s, so logins to the account are refused there. To fix that, an operator runs: %s",
 			name, strings.Join(account.MissingOn, " and "), cmdutil.ApplyHint(a))
 	}
 	return account, true

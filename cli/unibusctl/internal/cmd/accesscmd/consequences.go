@@ -1,10 +1,12 @@
 package accesscmd
 
 import (
+	"cmp"
 	"context"
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/lists"
 	"unibus.internal/cli/unibusctl/internal/access/consequence"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 )
@@ -13,11 +15,8 @@ import (
 // nil, can filter them first. A failure is at most a warning, because the change itself must stay possible.
 func previewChange(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string, edit consequence.Edit, adjust func(*bus.Consequences)) {
 	before, err := b.UserAccess(ctx, user)
-	switch code := bus.CodeOf(err); {
-	case code == bus.NotFound || code == bus.Forbidden: // the change itself will report this
-		return
-	case err != nil:
-		a.Infof("WARNING: could not determine which logins and other access this change affects: %v", err)
+	if err != nil {
+		warnOfFailedPreview(a, err)
 		return
 	}
 
@@ -28,6 +27,12 @@ func previewChange(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user 
 	printPreview(ctx, a, b, before.User.NKey, consequences)
 }
 
+func warnOfFailedPreview(a *cmdutil.App, err error) {
+	if code := bus.CodeOf(err); code != bus.NotFound && code != bus.Forbidden { // the change itself will report these
+		a.Infof("WARNING: could not determine which logins and other access this change affects: %v", err)
+	}
+}
+
 // printPreview prints the predicted consequences of a change for user, and who is using the logins that would end.
 func printPreview(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string, c bus.Consequences) {
 	cmdutil.PrintNotes(a, c)
@@ -36,14 +41,47 @@ func printPreview(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user s
 }
 
 // previewBeforePrompt prints the side effects that edit would have on user, if the command is about to ask a person for
-// confirmation. adjust, if not nil, can filter them first. With --yes it makes no request, so it cannot hold up the
-// change.
+// confirmation. adjust, if not nil, can filter them first.
 func previewBeforePrompt(ctx context.Context, a *cmdutil.App, user string, edit consequence.Edit, adjust func(*bus.Consequences)) {
-	if a.Yes || !a.CanConfirm() {
-		return
-	}
-	_ = a.ReadBackend(ctx, func(ctx context.Context, b cmdutil.Backend) error { // if the backend doesn't open, the change itself reports that
+	beforePrompt(ctx, a, func(ctx context.Context, b cmdutil.Backend) error {
 		previewChange(ctx, a, b, user, edit, adjust)
+		return nil
+	})
+}
+
+// beforePrompt calls preview if the command is about to ask a person for confirmation. With --yes it makes no request, so
+// it cannot hold up the change. It ignores errors, which the change itself reports.
+func beforePrompt(ctx context.Context, a *cmdutil.App, preview func(context.Context, cmdutil.Backend) error) {
+	if !a.Yes && a.CanConfirm() {
+		_ = a.ReadBackend(ctx, preview)
+	}
+}
+
+// previewAccountRevoke is previewBeforePrompt for "account revoke". An owner can't read all of a user's access, so they get
+// the logins that end from the account's own lists.
+func previewAccountRevoke(ctx context.Context, a *cmdutil.App, account bus.AppAccount, user string) {
+	beforePrompt(ctx, a, func(ctx context.Context, b cmdutil.Backend) error {
+		c, err := readCaller(ctx, a, b)
+		if err != nil {
+			return err
+		}
+		if !c.actsAsOwnerOf(account) {
+			previewChange(ctx, a, b, user, consequence.RevokeAccount(account), omitKnownCredentials)
+			return nil
+		}
+
+		tokens, tokensErr := b.FindLoginTokens(ctx, bus.LoginTokenQuery{Account: account, User: user})
+		workloads, workloadsErr := b.FindWorkloadLogins(ctx, bus.WorkloadQuery{Account: account, User: user})
+		if err := cmp.Or(tokensErr, workloadsErr); err != nil {
+			warnOfFailedPreview(a, err)
+			return nil
+		}
+		ended := bus.Credentials{
+			Tokens:    lists.Filter(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == "" }),
+			Workloads: lists.Filter(workloads, func(w bus.WorkloadInfo) bool { return w.Ended == "" }),
+		}
+		cmdutil.PrintNotes(a, bus.Consequences{Ended: ended})
+		printLoginsInUse(ctx, a, b, bus.ConnectionQuery{Account: account, User: user}, ended)
 		return nil
 	})
 }

@@ -121,7 +121,7 @@ func (m *machineAccess) checkExistingUser(a *cmdutil.App, existing, me bus.UserD
 	case !replace:
 		return bus.E(bus.Conflict, "machine user %s already exists, and its credential cannot be shown again. Credentials are "+
 			"only printed when they are created", m.username).
-			WithHint("the same command with --replace, which revokes the old credential")
+			WithHint("for a different application, choose another name. Otherwise, repeat the command with --replace, which revokes the old credential")
 	case existing.SignPub == me.SignPub:
 		return bus.E(bus.Forbidden, "user %s cannot replace its own credential: you are logged in as that user, and a failure "+
 			"would lock you out", m.username).

@@ -165,8 +165,8 @@ func inviteShowCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-func findInvite(ctx context.Context, b cmdutil.Backend, id string) (bus.InviteInfo, error) {
-	invites, err := b.Invites(ctx)
+func findInvite(ctx context.Context, b cmdutil.Backend, c caller, id string) (bus.InviteInfo, error) {
+	invites, err := listInvites(ctx, b, c)
 	if n := slices.IndexFunc(invites, func(i bus.InviteInfo) bool { return i.ID == id }); n >= 0 {
 		return invites[n], nil
 	}
@@ -179,9 +179,16 @@ func findInvite(ctx context.Context, b cmdutil.Backend, id string) (bus.InviteIn
 // runInviteShow prints an invite, and the users who joined with it.
 func runInviteShow(ctx context.Context, a *cmdutil.App, id string) error {
 	var invite bus.InviteInfo
-	allUsers, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (_ []bus.UserInfo, err error) {
-		if invite, err = findInvite(ctx, b, id); err != nil {
+	allUsers, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.UserInfo, error) {
+		c, err := readCaller(ctx, a, b)
+		if err != nil {
 			return nil, err
+		}
+		if invite, err = findInvite(ctx, b, c, id); err != nil {
+			return nil, err
+		}
+		if c.seesOnlyOwnAccounts() {
+			return readUsersOfHomeInvite(ctx, b, invite)
 		}
 		return readUsersOfInvite(ctx, b, invite)
 	})
@@ -267,7 +274,12 @@ func inviteFields(a *cmdutil.App, invite bus.InviteInfo, usernames map[string]st
 	if invite.TakenOverFrom != "" {
 		admin += ", who took it over from " + cmp.Or(usernames[invite.TakenOverFrom], invite.TakenOverFrom)
 	}
-	fields.Add("Admin", admin)
+	if invite.Home != "" {
+		fields.Add("Home", invite.Home)
+		fields.Add("Created by", admin)
+	} else {
+		fields.Add("Admin", admin)
+	}
 	fields.Add("Expires", wording.FormatTime(&invite.ExpiresAt))
 	return fields
 }
@@ -370,8 +382,13 @@ func runInviteRevokeUsers(ctx context.Context, a *cmdutil.App, id string) error 
 
 	// Look the invite up only for the prompt, so that with --yes the withdrawal doesn't depend on that request.
 	if !a.Yes {
-		invite, err := cmdutil.QueryBackend(ctx, a,
-			func(ctx context.Context, b cmdutil.Backend) (bus.InviteInfo, error) { return findInvite(ctx, b, id) })
+		invite, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.InviteInfo, error) {
+			c, err := readCaller(ctx, a, b)
+			if err != nil {
+				return bus.InviteInfo{}, err
+			}
+			return findInvite(ctx, b, c, id)
+		})
 		if err != nil {
 			return err
 		}

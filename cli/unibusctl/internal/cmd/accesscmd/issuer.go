@@ -241,7 +241,7 @@ func issuerListCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "list", Usage: "list the issuers, and whether their keys can be fetched",
 		Description: "Lists the platforms, such as Kubernetes or GitHub, that are registered to issue login tokens for pods and CI " +
-			"jobs.\n\n" +
+			"jobs. An account's owners see only their names and URLs.\n\n" +
 			"   unibusctl issuer list",
 		Action: func(c *cli.Context) error {
 			issuers, err := listIssuers(c.Context, a)
@@ -249,13 +249,21 @@ func issuerListCommand(a *cmdutil.App) *cli.Command {
 				return err
 			}
 			if len(issuers) == 0 && !a.JSON {
-				a.Infof("no issuers. To register one: unibusctl issuer add ISSUER URL")
+				a.Infof("no issuers. To register one, an admin runs: unibusctl issuer add ISSUER URL")
 			}
 			return term.PrintRows(&a.Console, map[string]any{"issuers": issuers}, issuers, table.Row{"issuer", "keys", "logins", "url"},
-				func(i bus.IssuerInfo) table.Row { return table.Row{i.Name, describeIssuerKeys(i), i.Logins, i.URL} })
+				func(i bus.IssuerInfo) table.Row {
+					if isAbridged(i) {
+						return table.Row{i.Name, "-", "-", i.URL}
+					}
+					return table.Row{i.Name, describeIssuerKeys(i), i.Logins, i.URL}
+				})
 		},
 	}
 }
+
+// isAbridged reports whether the cluster has sent only an issuer's name and URL, as it does to an account's owners.
+func isAbridged(i bus.IssuerInfo) bool { return i.ChangedAt.IsZero() }
 
 func describeIssuerKeys(i bus.IssuerInfo) string {
 	switch {
@@ -294,6 +302,10 @@ func issuerFields(issuer bus.IssuerInfo) cmdutil.FieldList {
 	var fields cmdutil.FieldList
 	fields.Add("issuer", issuer.Name)
 	fields.Add("url", issuer.URL)
+	if isAbridged(issuer) {
+		return fields
+	}
+
 	fields.Add("keys", describeIssuerKeys(issuer))
 	fields.Add("key IDs", strings.Join(record.IssuerKeyIDs(issuer.Keys), " "))
 	if issuer.CA != "" {

@@ -291,6 +291,11 @@ func runJoin(parent context.Context, a *cmdutil.App, session *join.Session, isLa
 
 // setUpRoomKeys prepares a user who has just joined for encrypted rooms. admin is the key from --admin, or zero.
 func setUpRoomKeys(ctx context.Context, roomKeys *client.Keys, admin bus.UserKey, user bus.UserDetail) error {
+	// A home user can't be in rooms, and was probably invited by an owner, who mustn't be trusted as an admin.
+	if user.Home != "" {
+		return nil
+	}
+
 	// Encrypted rooms don't trust the servers, so they can't ask them who is an admin. The invite is the one
 	// independent source of an admin's key, so store that key as trusted now.
 	if admin != (bus.UserKey{}) {
@@ -371,6 +376,10 @@ func printJoinResult(a *cmdutil.App, result join.Result, profileDir string) erro
 func nextStepsAfterJoin(r join.Result) (steps []string) {
 	if r.AccountContext != "" {
 		return []string{bus.Command("To use account %s with the nats CLI: nats --context %s stream ls", r.User.Grants[0].Account, r.AccountContext)}
+	}
+
+	if r.User.Home != "" { // the normal context leads to the account
+		return []string{bus.Command("To use account %s with the nats CLI: nats --context %s stream ls", r.User.Home, r.Context)}
 	}
 
 	if len(r.User.Rooms) > 0 {

@@ -114,16 +114,22 @@ func printTokenPlan(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o to
 	if err := o.token.Validate(); err != nil {
 		return err
 	}
-	target := tokenTarget(bus.LoginTokenInfo{Account: o.token.Account})
-
-	var u bus.UserDetail
-	var err error
-	if o.user == "" {
-		u, err = b.Me(ctx)
-	} else {
-		u, err = b.User(ctx, o.user)
+	c, err := readCaller(ctx, a, b)
+	isForOther := o.user != "" && !c.is(o.user)
+	switch {
+	case err != nil:
+		return err
+	case !isForOther:
+		return printExistingUserTokenPlan(a, o, c.Handle, c.Grants)
+	case c.actsAsOwnerOf(o.token.Account) && o.token.Leaf:
+		return leafNeedsAdminError()
+	case c.actsAsOwnerOf(o.token.Account):
+		return printOwnerTokenPlan(ctx, a, b, o)
+	case !c.isAdmin() && o.token.Account != "":
+		return otherUsersTokenError(o.token.Account)
 	}
 
+	u, err := b.User(ctx, o.user)
 	switch {
 	case bus.CodeOf(err) == bus.NotFound && o.machine.username != "":
 		if err := o.machine.checkNewMachine(ctx, a, b); err != nil {
@@ -133,22 +139,38 @@ func printTokenPlan(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o to
 		if err != nil {
 			return err
 		}
-		return cmdutil.PrintAccessPlan(a, fmt.Sprintf("add machine user %s, and create its token for %s", o.user, target), nil /* details */, previews...)
+		return printNewMachineTokenPlan(a, o, previews...)
 	case err != nil:
 		return err
 	}
 
-	// The user exists, and the token would have their present access.
-	if err := o.machine.checkSamePermissions(a, u); err != nil {
+	if o.machine.username != "" {
+		if err := checkNameNotTaken(ctx, b, u, o.token.Account); err != nil {
+			return err
+		}
+	}
+	return printExistingUserTokenPlan(a, o, u.Handle, u.Grants)
+}
+
+func printNewMachineTokenPlan(a *cmdutil.App, o tokenCreateOptions, previews ...bus.AccessPreview) error {
+	what := fmt.Sprintf("add machine user %s, and create its token for account %s", o.user, o.token.Account)
+	return cmdutil.PrintAccessPlan(a, what, nil /* details */, previews...)
+}
+
+// printExistingUserTokenPlan prints the plan for a token of user, who has these grants and keeps them.
+func printExistingUserTokenPlan(a *cmdutil.App, o tokenCreateOptions, user bus.Handle, grants []bus.GrantInfo) error {
+	if err := o.machine.checkSamePermissions(a, grants); err != nil {
 		return err
 	}
+
 	var details []string
-	if grant, hasGrant := cmdutil.FindGrant(u.Grants, o.token.Account); hasGrant {
+	if grant, hasGrant := cmdutil.FindGrant(grants, o.token.Account); hasGrant {
 		details = append(details, "Access, which doesn't change: "+describeGrant(grant))
 	} else if o.token.Account != "" {
-		return bus.E(bus.Conflict, "%s has no grant for account %s", u.Handle, o.token.Account).WithHint("unibusctl user show %s", u.Handle)
+		return bus.E(bus.Conflict, "%s has no grant for account %s", user, o.token.Account).WithHint("unibusctl user show %s", user)
 	}
-	return cmdutil.PrintAccessPlan(a, fmt.Sprintf("create a token of %s for %s", u.Handle, target), details)
+	target := tokenTarget(bus.LoginTokenInfo{Account: o.token.Account})
+	return cmdutil.PrintAccessPlan(a, fmt.Sprintf("create a token of %s for %s", user, target), details)
 }
 
 // previewInvite returns the access that the recipient of an invite gets by joining.
@@ -185,14 +207,13 @@ func printInvitePlan(ctx context.Context, a *cmdutil.App, invite bus.NewInvite, 
 // checkInvite checks that the caller may create an invite, that no user has its username, and that its rooms and accounts
 // exist.
 func checkInvite(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, invite bus.NewInvite) error {
-	if !a.Settings.Direct { // with --direct, the caller is an operator and has no user
-		me, err := b.Me(ctx)
-		if err != nil {
-			return err
-		}
-		if me.Role != bus.Admin {
-			return bus.E(bus.Forbidden, "only an admin may create an invite").WithHint("unibusctl whoami")
-		}
+	switch c, err := readCaller(ctx, a, b); {
+	case err != nil:
+		return err
+	case c.actsAsOwner():
+		return checkHomeInvite(ctx, b, c, invite)
+	case !c.isAdmin():
+		return bus.E(bus.Forbidden, "only an admin or an account's owner may create an invite").WithHint("unibusctl whoami")
 	}
 
 	if invite.Handle != "" {

@@ -1,13 +1,11 @@
 package accesscmd
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
 	"strings"
 
-	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
@@ -49,7 +47,8 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "create", ArgsUsage: "[MACHINE]", Usage: "create a login token, and print it once",
 		Description: "Creates a token that a NATS client can use to log in.\n\n" +
-			"To connect an application, give a username for it as MACHINE. You must be an admin. If that machine user doesn't exist, " +
+			"To connect an application, give a username for it as MACHINE. You must be an admin, or an owner of the account. " +
+			"An owner's services are named after the account, like shop-mailer. If that machine user doesn't exist, " +
 			"it is created with full access to the account, unless you restrict it with the permission flags. The command also shows " +
 			"the URL and CA that the application needs. If the user exists, its permissions never change, and any permission flags " +
 			"must match them.\n\nA machine user that is added this way has its key disabled, so it can't " +
@@ -97,7 +96,7 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 				return a.ReadBackend(c.Context, func(ctx context.Context, b cmdutil.Backend) error { return printTokenPlan(ctx, a, b, o) })
 			}
 
-			if err := confirmSimilarMachine(c.Context, a, o.machine.username); err != nil {
+			if err := confirmSimilarMachine(c.Context, a, o.token.Account, o.machine.username); err != nil {
 				return err
 			}
 			if o.isLeaf() {
@@ -264,99 +263,6 @@ func describeTokenExpiry(t bus.LoginTokenInfo) string {
 		return "without an expiry"
 	}
 	return "until " + wording.FormatTime(t.ExpiresAt)
-}
-
-type tokenListOptions struct {
-	user    string
-	account bus.AppAccount
-}
-
-func tokenListCommand(a *cmdutil.App) *cli.Command {
-	var o tokenListOptions
-	return &cli.Command{
-		Name: "list", Usage: "list login tokens, and when they were last used",
-		Description: "Lists your login tokens, or everyone's if you are an admin or auditor. EXPIRES shows when the token will " +
-			"stop working. This can be before its own expiry date, if the user or their account access expires first.\n\n" +
-			"Tokens that recently stopped working, for example because they were revoked, are listed too, with the reason. They " +
-			"disappear from the list if their user gets a new key.\n\n" +
-			"If you bypass the API with --direct, the list can't show when each token was last used.\n\n" +
-			"   unibusctl token list --account shop",
-		Flags: []cli.Flag{
-			&cli.StringFlag{
-				Name: "user", Usage: "only tokens that belong to `USER`",
-				Action: cmdutil.ParseInto(&o.user, cmdutil.ParseUserName),
-			},
-			&cli.StringFlag{
-				Name: "account", Usage: "only tokens for `ACCOUNT`",
-				Action: cmdutil.ParseInto(&o.account, bus.ParseAppAccount),
-			},
-		},
-		Action: func(c *cli.Context) error { return runTokenList(c.Context, a, o) },
-	}
-}
-
-// runTokenList prints the login tokens that the caller may see and that match the filters in o, sorted by user.
-func runTokenList(ctx context.Context, a *cmdutil.App, o tokenListOptions) error {
-	tokens, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.LoginTokenInfo, error) {
-		return b.LoginTokens(ctx, o.user)
-	})
-	if err != nil {
-		return err
-	}
-
-	tokens = slices.DeleteFunc(tokens, func(t bus.LoginTokenInfo) bool { return o.account != "" && t.Account != o.account })
-	slices.SortStableFunc(tokens, func(x, y bus.LoginTokenInfo) int { return cmp.Compare(x.Handle, y.Handle) })
-	if len(tokens) == 0 && !a.JSON {
-		a.Infof("no matching login tokens are visible to you. To create one: unibusctl token create --help")
-	}
-
-	if a.IsBrief() {
-		return showTokens(a, tokens)
-	}
-	header := table.Row{"id", "user", "account", "name", "status", "expires", "last used", "successor"}
-	return term.PrintRows(&a.Console, map[string]any{"tokens": tokens}, tokens, header, func(t bus.LoginTokenInfo) table.Row {
-		return table.Row{
-			t.ID, t.Handle, cmp.Or(string(t.Account), roomsLabel), t.Name, cmp.Or(string(t.Ended), "valid"),
-			wording.FormatTime(t.End()), wording.FormatTime(t.LastUsed), cmp.Or(t.Successor, "-"),
-		}
-	})
-}
-
-// roomsLabel stands for the rooms in a column of accounts. No account has such a name.
-const roomsLabel = "(rooms)"
-
-// showTokens prints login tokens in the short table for a terminal.
-func showTokens(a *cmdutil.App, tokens []bus.LoginTokenInfo) error {
-	return cmdutil.ShowList(a, tokens, table.Row{"id", "user", "account", "name", "expires", "last used"}, func(t bus.LoginTokenInfo) table.Row {
-		lastUsed := "never"
-		switch {
-		case t.LastUsed != nil:
-			lastUsed = cmdutil.AgeOf(a, *t.LastUsed) + " ago"
-		case a.Settings.Direct:
-			lastUsed = "unknown"
-		}
-
-		name := t.Name
-		if t.Leaf {
-			name = strings.TrimSpace("(leaf node) " + name)
-		}
-		return table.Row{t.ID, t.Handle, cmp.Or(string(t.Account), roomsLabel), name, briefTokenExpiry(a, t), lastUsed}
-	})
-}
-
-// briefTokenExpiry says when a token expires or, if it has ended, why.
-func briefTokenExpiry(a *cmdutil.App, t bus.LoginTokenInfo) string {
-	expires := cmp.Or(describeTokenEnd(t.Ended), cmdutil.ExpiresIn(a, t.End()))
-	if t.Ended == bus.TokenInterrupted { // clearer than describeTokenEnd's wording, which scripts rely on
-		expires = "user lost access"
-	}
-	if t.EndsWith != "" { // the expiry is that of the grant or the user, not the token's own
-		expires += " (" + string(t.EndsWith) + ")"
-	}
-	if t.Successor != "" && t.Ended == "" {
-		expires += " (rotated)"
-	}
-	return expires
 }
 
 // describeTokenEnd says why a token has ended. It rewords the reasons whose names could suggest that the token still

@@ -38,6 +38,14 @@ func runLeafTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOption
 	// The text is the hint that is shown if an interrupt leaves the outcome unknown.
 	return a.RunWithInterruptGrace(ctx, "unibusctl token list shows whether the token was created",
 		func(ctx context.Context, b cmdutil.Backend) (err error) {
+			c, err := readCaller(ctx, a, b)
+			if err != nil {
+				return err
+			}
+			if c.actsAsOwnerOf(o.token.Account) { // fail before a service is added
+				return leafNeedsAdminError()
+			}
+
 			site := siteconf.Site{HasMQTT: o.hasMQTT}
 			if site.Cluster, err = readLeafSettings(ctx, b, o.token.Account); err != nil {
 				return err
@@ -60,6 +68,10 @@ func runLeafTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOption
 			}
 			return reportSite(a, site, o.out)
 		})
+}
+
+func leafNeedsAdminError() error {
+	return bus.E(bus.Forbidden, "only an admin may create a token for a leaf node")
 }
 
 // readLeafSettings returns the cluster's settings for leaf nodes in an account. It fails if the account doesn't allow

@@ -26,9 +26,30 @@ const (
 
 // addTokenMachine handles the MACHINE argument of "token create": it adds that machine user, and grants it the account.
 // If the user exists, nothing changes, so that a script that renews its token cannot undo a revocation or a limit.
-//
-// Several hosts may run the command for the same new user at once. One of them adds it, and the others wait for that.
 func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m machineAccess) error {
+	c, err := readCaller(ctx, a, b)
+	switch {
+	case err != nil:
+		return err
+	case c.is(string(m.username)):
+		return m.checkSamePermissions(a, c.Grants)
+	case c.actsAsOwnerOf(m.accounts[0]):
+		return addHomeService(ctx, a, b, m)
+	case !c.isAdmin():
+		return otherUsersTokenError(m.accounts[0])
+	}
+	return addMachineAsAdmin(ctx, a, b, m)
+}
+
+// otherUsersTokenError returns the error for a member who asks for another user's token.
+func otherUsersTokenError(account bus.AppAccount) error {
+	return bus.E(bus.Forbidden, "only an admin or an owner of account %s may create a token for an application", account).
+		WithHint("ask one of them, or create a token for yourself: unibusctl token create --account %s", account)
+}
+
+// addMachineAsAdmin adds the machine user m, unless it exists. That takes several requests, and several hosts may run the
+// command for the same new user at once. One of them adds it, and the others wait for that.
+func addMachineAsAdmin(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m machineAccess) error {
 	existing, err := b.User(ctx, string(m.username))
 	if bus.CodeOf(err) == bus.NotFound {
 		createErr := createTokenMachine(ctx, a, b, m)
@@ -48,7 +69,23 @@ func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m m
 	if existing, err = waitForMachineSetup(ctx, a, b, existing, m.accounts[0]); err != nil {
 		return err
 	}
-	return m.checkSamePermissions(a, existing)
+	if err := checkNameNotTaken(ctx, b, existing, m.accounts[0]); err != nil {
+		return err
+	}
+	return m.checkSamePermissions(a, existing.Grants)
+}
+
+// checkNameNotTaken returns an error if u has access elsewhere, and has never had any to account. It is then probably
+// another team's application, and the usual hint would give it this account too.
+func checkNameNotTaken(ctx context.Context, b cmdutil.Backend, u bus.UserDetail, account bus.AppAccount) error {
+	if _, hasGrant := cmdutil.FindGrant(u.Grants, account); hasGrant || len(u.Grants)+len(u.Rooms) == 0 {
+		return nil
+	}
+	if _, hadGrant, err := findGrantOf(ctx, b, account, u.NKey); err != nil || hadGrant {
+		return err
+	}
+	return bus.E(bus.Conflict, "user %s exists already, and has no grant for account %s", u.Handle, account).
+		WithHint("if that is a different application, choose another name, such as %s-%s. To check: unibusctl user show %s", account, u.Handle, u.Handle)
 }
 
 // notRegisteredError is a conflict that has stopped the setup of a machine user before it changed anything.
@@ -95,22 +132,22 @@ func waitForMachineSetup(
 	return u, nil
 }
 
-// checkSamePermissions returns an error if there are permission flags, and the existing user doesn't have exactly the
-// permissions that they describe. Flags that don't mention the inbox or the queue groups accept the user's.
-func (m *machineAccess) checkSamePermissions(a *cmdutil.App, existing bus.UserDetail) error {
+// checkSamePermissions returns an error if there are permission flags, and the existing user's grants don't have exactly
+// the permissions that they describe. Flags that don't mention the inbox or the queue groups accept the user's.
+func (m *machineAccess) checkSamePermissions(a *cmdutil.App, grants []bus.GrantInfo) error {
 	if m.change.Rights == nil {
 		return nil
 	}
 
 	// The flags give the existing user nothing, so they needn't name everything that they describe.
-	described := record.GrantExactly(*m.change.Rights).WithDefaults(m.accounts[0], existing.Grants...).Rights
+	described := record.GrantExactly(*m.change.Rights).WithDefaults(m.accounts[0], grants...).Rights
 	previews, err := previewFirstGrants(a, m.username, m.accounts, record.GrantExactly(described.WithSharedAccessNamed()))
 	if err != nil {
 		return err
 	}
 
 	wanted := previews[0] // a token is for one account
-	grant, hasGrant := cmdutil.FindGrant(existing.Grants, wanted.Account)
+	grant, hasGrant := cmdutil.FindGrant(grants, wanted.Account)
 	if hasGrant && grant.Afterwards == nil && grant.Equal(*wanted.After[0].Rights) {
 		return nil
 	}
@@ -129,7 +166,6 @@ func (m *machineAccess) checkNewMachine(ctx context.Context, a *cmdutil.App, b c
 
 // createTokenMachine adds a machine user that logs in only with tokens, and grants it m's account.
 func createTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m machineAccess) error {
-	account := m.accounts[0]
 	if err := m.checkNewMachine(ctx, a, b); err != nil {
 		return markIfConflict(err)
 	}
@@ -155,11 +191,16 @@ func createTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, 
 			WithHint("%s", setup.finishTokenMachineHint())
 	}
 
-	a.Infof("Added machine user %s, with %s access to account %s.", m.username, summarizePermissions(m.change.Rights), account)
-	if setup.unconfirmed != nil {
-		a.WarnAlways("%v", setup.unconfirmed)
-	}
+	m.reportAdded(a, setup.unconfirmed)
 	return nil
+}
+
+// reportAdded says that the machine user m was added to its account. unconfirmed is nil if all nodes have confirmed that.
+func (m *machineAccess) reportAdded(a *cmdutil.App, unconfirmed error) {
+	a.Infof("Added machine user %s, with %s access to account %s.", m.username, summarizePermissions(m.change.Rights), m.accounts[0])
+	if unconfirmed != nil {
+		a.WarnAlways("%v", unconfirmed)
+	}
 }
 
 // summarizePermissions describes a new grant's permissions in one word. Without permission flags they are nil, which

@@ -33,8 +33,8 @@ func tokenRotateCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "rotate", ArgsUsage: "ID", Usage: "replace a login token; the old one works for a day",
 		Description: "Creates a successor with the same user, account, name and lifetime, and prints it once. Give it to the application " +
-			"before the overlap ends. The old token then expires, and its connections are closed. `unibusctl conn list` shows which " +
-			"token each connection uses.\n\n" +
+			"before the overlap ends. The old token then expires, and its connections are closed. `unibusctl token list` shows how " +
+			"many connections still use it.\n\n" +
 			"A token gets only one successor. If the command is interrupted, run it again: with --out FILE, it finishes with the same " +
 			"successor.\n\n" +
 			"For the token of a leaf node, --out is a new directory for the leaf node's configuration.\n\n" +
@@ -53,6 +53,9 @@ func tokenRotateCommand(a *cmdutil.App) *cli.Command {
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.id, tokenIDParser("rotate"))),
 		Action: func(c *cli.Context) error {
+			if err := confirmRotation(c.Context, a, o); err != nil {
+				return err
+			}
 			return a.RunWithInterruptGrace(c.Context, "run the same command again", func(ctx context.Context, b cmdutil.Backend) error {
 				return runTokenRotate(ctx, a, b, o)
 			})
@@ -79,18 +82,15 @@ func runTokenRotate(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o to
 		return err
 	}
 
-	tokens, err := b.LoginTokens(ctx, "" /* all users */)
+	old, err := findToken(ctx, b, o.id)
 	if err != nil {
 		return err
 	}
-	i := slices.IndexFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.ID == o.id })
 
 	var rotated bus.RotatedToken
 	switch {
-	case i < 0:
-		return bus.E(bus.NotFound, "no login token %s", o.id).WithHint("unibusctl token list")
-	case tokens[i].Leaf:
-		rotated, err = rotateLeafToken(ctx, a, b, o, tokens[i].Account)
+	case old.Leaf:
+		rotated, err = rotateLeafToken(ctx, a, b, o, old.Account)
 	case o.hasOutPath():
 		rotated, err = rotateIntoFile(ctx, a, b, o)
 	default:

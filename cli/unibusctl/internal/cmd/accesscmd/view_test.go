@@ -70,6 +70,18 @@ func TestTerminalScreens(t *testing.T) {
 		"user list": func(a *cmdutil.App) error {
 			return showUsers(a, []bus.UserInfo{ann, bob, cmdtest.User("contractor", bus.Member, bus.Suspended)})
 		},
+		"token list": func(a *cmdutil.App) error {
+			token := bus.LoginTokenInfo{ID: "9f86d081884c7d65", Handle: "shop-mailer", Account: "shop", LastUsed: cmdtest.Time(-cmdtest.Day)}
+			return showTokens(a, []listedToken{{token, new(2)}, {token, new(0)}, {token, nil}})
+		},
+		"account show, with owners": func(a *cmdutil.App) error {
+			full := bus.AccountAccess{Account: "shop", Mode: bus.AccountFull}
+			return showAccountUsers(a, []bus.GrantInfo{
+				{Handle: "ann", Status: bus.Active, AccountAccess: bus.AccountAccess{AccountRights: bus.OwnerRights()}, GrantedBy: bus.SSOActor},
+				{Handle: "bob", Status: bus.Active, AccountAccess: full, Delegated: true},
+				{Handle: "shop-mailer", Status: bus.Active, AccountAccess: full, Delegated: true, Home: true, Default: true},
+			})
+		},
 		"invite list": func(a *cmdutil.App) error {
 			return showInvites(a, []bus.InviteInfo{
 				{ID: "9f86d081884c7d65", Status: bus.InviteOpen, Role: bus.Member, Handle: "cat", ExpiresAt: *cmdtest.Time(cmdtest.Day), Rooms: []bus.InvitedRoom{{Room: "ops", Role: bus.Writer}}},

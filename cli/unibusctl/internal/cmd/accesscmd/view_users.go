@@ -18,12 +18,12 @@ import (
 
 // showUsers prints users in the short table for a terminal. If there are many machine users, it only summarises those.
 func showUsers(a *cmdutil.App, users []bus.UserInfo) error {
-	header := table.Row{"handle", "role", "status", "key", "age", "expires", "sso groups"}
+	header := table.Row{"handle", "role", "status", "key", "age", "expires", "home", "sso groups"}
 	listed, folded := cmdutil.FoldMachines(users, isMachineUser)
 	err := cmdutil.ShowList(a, listed, header, func(u bus.UserInfo) table.Row {
 		return table.Row{
 			cmdutil.MarkMachine(u.Handle, u.Machine), formatRole(u), effectiveStatus(a, u), cmdutil.ShortKey(u.NKey), cmdutil.AgeOf(a, u.CreatedAt),
-			cmdutil.ExpiresIn(a, u.ExpiresAt), formatSSOGroups(u.Account),
+			cmdutil.ExpiresIn(a, u.ExpiresAt), u.Home, formatSSOGroups(u.Account),
 		}
 	})
 	if err != nil {
@@ -54,6 +54,7 @@ func userFields(a *cmdutil.App, u bus.UserDetail, quota *record.Quota) (fields c
 
 	fields.Add("Created", wording.FormatTime(&u.CreatedAt))
 	fields.Add("Invite", u.Invite)
+	fields.Add("Home", u.Home)
 	if u.ExpiresAt != nil {
 		fields.Add("Expires", wording.FormatTime(u.ExpiresAt)+" ("+cmdutil.ExpiresIn(a, u.ExpiresAt)+")")
 	}

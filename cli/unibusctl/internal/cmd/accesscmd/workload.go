@@ -12,6 +12,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/client"
 	"unibus.internal/bus/wire/userfile"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
@@ -52,6 +53,8 @@ func workloadCreateCommand(a *cmdutil.App) *cli.Command {
 		Description: "Creates a login rule called NAME for the machine user USER, and prints the audience that its tokens must have. " +
 			"A token is accepted if it comes from --issuer, has only that audience, and matches every --claim exactly. " +
 			"Tokens issued before you created the rule are rejected.\n\n" +
+			"If you are an owner of the account rather than an admin, a USER that doesn't exist is added with full access. Its name must " +
+			"start with the account's, like shop-web.\n\n" +
 			"The claims must include sub or, for CI, the ID of the repository, project or pipeline. If a claim's value contains a comma, " +
 			"put the value in quotes and a backslash before the comma (\\,). See `unibusctl help workload-logins`.\n\n" +
 			"   unibusctl workload create billing k8s --issuer prod --account shop --claim sub=system:serviceaccount:shop:billing\n" +
@@ -96,6 +99,10 @@ func runWorkloadCreate(ctx context.Context, a *cmdutil.App, ref workloadRef, rul
 		if err := confirmNarrowerRule(ctx, a, ref, rule); err != nil {
 			return err
 		}
+	}
+
+	if err := addWorkloadService(ctx, a, ref, rule); err != nil {
+		return err
 	}
 
 	var created *bus.WorkloadInfo
@@ -160,11 +167,16 @@ type workloadFilter struct {
 // listWorkloads returns the workload logins that match the filter, sorted by user.
 func listWorkloads(ctx context.Context, a *cmdutil.App, f workloadFilter) ([]bus.WorkloadInfo, error) {
 	logins, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.WorkloadInfo, error) {
-		return b.WorkloadLogins(ctx, f.user)
+		c, err := readCaller(ctx, a, b)
+		if err != nil {
+			return nil, err
+		}
+		list := func(account bus.AppAccount, user string) ([]bus.WorkloadInfo, error) {
+			return b.FindWorkloadLogins(ctx, bus.WorkloadQuery{Account: account, User: user})
+		}
+		return listLogins(c, f.account, f.user, list, func(w bus.WorkloadInfo) bus.AppAccount { return w.Account })
 	})
-	logins = slices.DeleteFunc(logins, func(w bus.WorkloadInfo) bool {
-		return (f.account != "" && w.Account != f.account) || (f.issuer != "" && w.Issuer != f.issuer)
-	})
+	logins = slices.DeleteFunc(logins, func(w bus.WorkloadInfo) bool { return f.issuer != "" && w.Issuer != f.issuer })
 	slices.SortStableFunc(logins, func(x, y bus.WorkloadInfo) int { return cmp.Compare(x.Handle, y.Handle) })
 	return logins, err
 }
@@ -268,7 +280,7 @@ func runWorkloadShow(ctx context.Context, a *cmdutil.App, ref workloadRef) error
 	if login.Ended == "" {
 		fields.Add("tokens from", wording.FormatTime(&login.NotBefore)) // earlier tokens are rejected
 	} else {
-		defer a.Infof("To create it again: %s", cmdutil.CreateWorkloadCommand(login))
+		defer a.Infof("To create it again, an admin or an owner of the account runs: %s", cmdutil.CreateWorkloadCommand(login))
 	}
 	return a.PrintFields(fields)
 }
@@ -284,6 +296,14 @@ func workloadRevokeCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl workload revoke billing k8s --yes",
 		Before: ref.parseArgs(),
 		Action: func(c *cli.Context) error {
+			beforePrompt(c.Context, a, func(ctx context.Context, b cmdutil.Backend) error {
+				logins, err := listWorkloads(ctx, a, workloadFilter{user: ref.user})
+				if i := slices.IndexFunc(logins, func(w bus.WorkloadInfo) bool { return w.Name == ref.name }); i >= 0 {
+					q := bus.ConnectionQuery{Account: logins[i].Account, User: logins[i].NKey}
+					printLoginsInUse(ctx, a, b, q, bus.Credentials{Workloads: logins[i : i+1]})
+				}
+				return err
+			})
 			return a.PromptAndMakeChange(c.Context, fmt.Sprintf("revoke workload login %s of %s?", ref.name, ref.user),
 				func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
 					return b.RevokeWorkloadLogin(ctx, ref.user, ref.name)
@@ -316,7 +336,7 @@ func workloadTestCommand(a *cmdutil.App) *cli.Command {
 				return err
 			}
 			result, err := cmdutil.QueryBackend(c.Context, a, func(ctx context.Context, b cmdutil.Backend) (bus.WorkloadTest, error) {
-				return b.TestWorkloadToken(ctx, token)
+				return testWorkloadToken(ctx, a, b, token)
 			})
 			if err != nil {
 				return err
@@ -324,6 +344,26 @@ func workloadTestCommand(a *cmdutil.App) *cli.Command {
 			return printWorkloadTest(a, checkWorkloadAccount(c.Context, a, result))
 		},
 	}
+}
+
+// testWorkloadToken checks a token against the workload logins that the caller may see. An owner has to ask about each of
+// their accounts, and gets the result for the one whose login the token names.
+func testWorkloadToken(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, token string) (result bus.WorkloadTest, err error) {
+	c, err := readCaller(ctx, a, b)
+	if err != nil {
+		return result, err
+	}
+	api, isAPI := b.(*client.Client)
+	if !isAPI || !c.actsAsOwner() {
+		return b.TestWorkloadToken(ctx, token)
+	}
+
+	for _, account := range c.OwnedAccounts {
+		if result, err = api.TestWorkloadTokenInAccount(ctx, account, token); err != nil || result.Login != nil {
+			break
+		}
+	}
+	return result, err
 }
 
 // checkWorkloadAccount changes a successful token test into a failure if no server has the login's account, which the

@@ -47,7 +47,7 @@ func WarnAboutShares(a *App, shares []bus.AppShareInfo, grants []bus.GrantInfo) 
 	for _, share := range shares {
 		if len(share.MissingOn) > 0 {
 			a.Infof("WARNING: the share %q is missing on %s, and works on the other nodes only. A share is an export from one account to "+
-				"another. To add it everywhere, run: %s",
+				"another. To add it everywhere, an operator runs: %s",
 				share.AppShare, strings.Join(share.MissingOn, " and "), ApplyHint(a))
 		}
 

@@ -95,11 +95,11 @@ func CheckConfirmed(c bus.Change, hint string) error {
 			where = " on " + strings.Join(c.Unproven, ", ")
 		}
 		return &UnconfirmedError{bus.E(bus.Unavailable, "%s: %w%s: revision %d; %s", c.What, clierr.ErrNotConfirmed, where, c.Revision, c.Congestion).
-			WithHint("to find the clients that congest the link, run unibusctl conn list --busiest; %s", bus.ShellLiteral(hint))}
+			WithHint("to find the clients that congest the link, an admin runs unibusctl conn list --busiest; %s", bus.ShellLiteral(hint))}
 	case len(c.Unproven) > 0:
 		// These nodes haven't confirmed that they closed the affected connections.
 		if node := c.Unproven[0]; node != bus.UnknownNodes { // UnknownNodes is a placeholder, not a node's name
-			hint += bus.Command("; only if the node is switched off permanently: unibusctl cluster forget %s", node)
+			hint += bus.Command("; only if the node is switched off permanently, an operator runs: unibusctl cluster forget %s", node)
 		}
 		return &UnconfirmedError{bus.E(bus.Unavailable, "%s: %w on %s: revision %d, closed %d, servers %s",
 			c.What, clierr.ErrNotConfirmed, strings.Join(c.Unproven, ", "), c.Revision, c.Closed, c.Servers).WithHint("%s", bus.ShellLiteral(hint))}
@@ -164,6 +164,8 @@ func statusCommandFor(a *App) string {
 		return bus.Command("unibusctl %s show %s", noun, firstArg)
 	case noun == "user", noun == "room", noun == "invite", noun == "conn", noun == "token", noun == "workload", noun == "issuer":
 		return "unibusctl " + noun + " list"
+	case firstArg != "" && noun == "hook":
+		return bus.Command("unibusctl hook list %s", firstArg)
 	case noun == "bootstrap":
 		return "unibusctl user list"
 	}

@@ -1,0 +1,126 @@
+package accesscmd
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/clierr"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+)
+
+// This file has the parts of the invite commands that differ for an account's owner.
+
+// listInvites returns the invites that the caller may see, newest first. An owner gets those of their accounts.
+func listInvites(ctx context.Context, b cmdutil.Backend, c caller) ([]bus.InviteInfo, error) {
+	if !c.seesOnlyOwnAccounts() {
+		return b.Invites(ctx)
+	}
+
+	invites := []bus.InviteInfo{}
+	for _, account := range c.OwnedAccounts {
+		inAccount, err := b.AccountInvites(ctx, account)
+		if err != nil {
+			return nil, err
+		}
+		invites = append(invites, inAccount...)
+	}
+	slices.SortStableFunc(invites, func(x, y bus.InviteInfo) int { return y.CreatedAt.Compare(x.CreatedAt) })
+	return invites, nil
+}
+
+// explainRejectedInvite returns the error for an invite whose creation has failed with cause. An owner who has asked for an
+// invite that only admins can create learns which command they can run instead.
+func explainRejectedInvite(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, invite bus.NewInvite, cause error) error {
+	if !cmdutil.IsRejection(cause) {
+		return cause
+	}
+	if c, _ := readCaller(ctx, a, b); c.actsAsOwner() {
+		return cmp.Or(checkOwnerInvite(c, invite), cause)
+	}
+	return cause
+}
+
+// checkOwnerInvite returns an error unless invite is one that c, who owns accounts but isn't an admin, may create. The
+// error shows the command for the closest such invite.
+func checkOwnerInvite(c caller, invite bus.NewInvite) error {
+	account := bus.AppAccount("ACCOUNT")
+	namesOwnAccount := len(invite.Accounts) == 1 && c.actsAsOwnerOf(invite.Accounts[0].Account)
+	if namesOwnAccount {
+		account = invite.Accounts[0].Account
+	} else if len(c.OwnedAccounts) == 1 {
+		account = c.OwnedAccounts[0]
+	}
+	example := bus.Command("unibusctl invite create %s-NAME --account %s --read-only", account, account)
+
+	switch {
+	case invite.Role != bus.Member || invite.Reusable != nil || len(invite.Rooms) > 0:
+		return bus.E(bus.Forbidden, "only an admin may create an invite with --role, --uses or --room").WithHint("%s", bus.ShellLiteral(example))
+	case len(invite.Accounts) == 0 || invite.Handle == "":
+		return &clierr.UsageError{Problem: "an owner's invite needs the new user's name and --account", Next: example}
+	case !namesOwnAccount:
+		return bus.E(bus.Forbidden, "an owner's invite is for exactly one account that they own").WithHint("%s", bus.ShellLiteral(example))
+	}
+	return nil
+}
+
+// checkHomeInvite returns the error with which the cluster would reject an owner's invite, for --dry-run.
+func checkHomeInvite(ctx context.Context, b cmdutil.Backend, c caller, invite bus.NewInvite) error {
+	if err := checkOwnerInvite(c, invite); err != nil {
+		return err
+	}
+
+	granted := invite.Accounts[0]
+	_, exists, err := findGrantOf(ctx, b, granted.Account, string(invite.Handle))
+	if err != nil {
+		return err
+	}
+	if exists {
+		return bus.E(bus.Conflict, "user %s exists already", invite.Handle).WithHint("unibusctl account show %s", granted.Account)
+	}
+
+	// Invites have no preview, but the same rules apply to the name of a new service.
+	_, err = b.PreviewService(ctx, granted.Account, invite.Handle, bus.GrantChange{})
+	return err
+}
+
+// readUsersOfHomeInvite returns the creator of an invite and the user who joined with it, as far as an owner can see them.
+func readUsersOfHomeInvite(ctx context.Context, b cmdutil.Backend, invite bus.InviteInfo) (users []bus.UserInfo, err error) {
+	keys := cmdutil.UserKeysAmong([]string{invite.CreatedBy})
+	if invite.UsedBy != nil {
+		keys = append(keys, *invite.UsedBy)
+	}
+
+	for _, key := range keys {
+		u, err := b.User(ctx, key.NKey())
+		if bus.CodeOf(err) == bus.NotFound { // the user is no longer active
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		users = append(users, u.UserInfo)
+	}
+	return users, nil
+}
+
+// readInviteeNames returns the usernames of the users who have joined with one of the invites.
+func readInviteeNames(ctx context.Context, b cmdutil.Backend, c caller, invites []bus.InviteInfo) (map[bus.UserKey]bus.Handle, error) {
+	usernames := map[bus.UserKey]bus.Handle{}
+	for _, invite := range invites {
+		if invite.UsedBy != nil {
+			usernames[*invite.UsedBy] = invite.Handle
+		}
+	}
+	if c.seesOnlyOwnAccounts() || len(usernames) == 0 { // an owner's invites always name the user
+		return usernames, nil
+	}
+
+	users, err := b.UsersByKey(ctx, slices.Collect(maps.Keys(usernames)))
+	for _, u := range users {
+		usernames[u.SignPub] = u.Handle
+	}
+	return usernames, err
+}
