@@ -201,7 +201,7 @@ func (s *session) asShown(raw string) []string {
 }
 
 // queryPattern matches commands that only read, and whose output follows an earlier step with a delay.
-var queryPattern = regexp.MustCompile(`^unibusctl (status|history|(queue|alert|audit|conn|stream|consumer) (list|info)|room (forwarders|members)) ?`)
+var queryPattern = regexp.MustCompile(`^unibusctl (status|history|(queue|alert|audit|conn|stream|consumer) (list|info)|conn problems|room (forwarders|members)) ?`)
 
 func (s *session) perform(st *step) {
 	switch {
