@@ -39,9 +39,20 @@ func StandardPorts(offset int) []inventory.Ports {
 		ports = append(ports, inventory.Ports{
 			NATS: base.NATS + i, Route: base.Route + i, Monitor: base.Monitor + i, API: base.API + i,
 			MembershipAdmin: base.MembershipAdmin + i, AuthcalloutAdmin: base.AuthcalloutAdmin + i,
+			Leaf: spareLeafPort(base.NATS + i),
 		})
 	}
 	return ports
+}
+
+// spareLeafPort returns the leaf port for a local node with the given client port, or 0 if its default is safe. At the
+// highest offsets, the default is the monitoring port of a cluster with a low offset.
+func spareLeafPort(clientPort int) int {
+	defaultPort := inventory.Ports{NATS: clientPort}.LeafPort()
+	if defaultPort < inventory.DefaultPorts().Monitor {
+		return 0
+	}
+	return defaultPort + 10
 }
 
 // ConsecutivePorts returns ports for the three nodes from one block that starts at base, for tests that reserve such a
@@ -164,9 +175,7 @@ func plannedNodes(current *inventory.Inventory, host string, ports []inventory.P
 			continue
 		}
 		if ports != nil {
-			leaf := n.Ports.Leaf // keep the leaf port, which only the operator sets
-			n.Ports = ports[i]
-			n.Ports.Leaf = leaf
+			n.Ports = movePorts(n.Ports, ports[i])
 		}
 
 		if host == "" || host == n.Public {
@@ -183,6 +192,16 @@ func plannedNodes(current *inventory.Inventory, host string, ports []inventory.P
 		n.AltNames = strings.Join(keptNames, ",")
 	}
 	return planned
+}
+
+// movePorts returns the ports of a local node that has the ports from, and is given the ports to. It keeps a leaf port
+// that the operator has chosen. It also keeps that of a node that doesn't move, because sites may be using it.
+func movePorts(from, to inventory.Ports) inventory.Ports {
+	isChosenByOperator := from.Leaf != 0 && from.Leaf != spareLeafPort(from.NATS)
+	if isChosenByOperator || from.NATS == to.NATS {
+		to.Leaf = from.Leaf
+	}
+	return to
 }
 
 // FormatRow formats a node, with all its ports, as the value of a NODE_<number> line.
