@@ -20,8 +20,9 @@ import (
 )
 
 const (
-	aboveFileLimit = "the file is too large (the limit is 64 MiB)"
-	aboveKeyLimit  = "is too large for a key"
+	aboveFileLimit      = "the file is too large (the limit is 64 MiB)"
+	aboveKeyLimit       = "is too large for a key"
+	aboveInventoryLimit = "the file is too large (the limit is 4 MiB)"
 )
 
 // oversizedInputs maps command lines to the error that each must print if ./huge is 3 GB of zeros. A flag that shares its code
@@ -47,7 +48,7 @@ var oversizedInputs = map[string]string{
 	"--direct import ./huge":                                 "the line has more than 16384 bytes",
 	"audit verify ./huge --signer SIGNER":                    "a line is longer than 2 MiB",
 	"--direct bootstrap --handle ann --out ./huge":           aboveKeyLimit,
-	"account import ./huge":                                  aboveFileLimit,
+	"account import ./huge":                                  aboveInventoryLimit,
 	"migrate plan ./huge":                                    "at most 8 MiB",
 	"migrate tokens ./huge --out tokens":                     "is larger than 16 MiB",
 	"migrate check shop --from NATS_URL --from-creds ./huge": aboveFileLimit,
@@ -62,7 +63,7 @@ var oversizedInputs = map[string]string{
 	"--direct user list --ops-seed ./huge":                          aboveKeyLimit,
 	"cluster reload --sys-seed ./huge":                              aboveKeyLimit,
 	"cluster check --deep --bus-seed ./huge":                        aboveKeyLimit,
-	"cluster apply --inventory ./huge":                              aboveFileLimit,
+	"cluster apply --inventory ./huge":                              aboveInventoryLimit,
 	"pki init --dir pki --client-ca ./huge --client-ca-key TLS_KEY": aboveFileLimit,
 	"pki init --dir pki --client-ca CA --client-ca-key ./huge":      aboveKeyLimit,
 

@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/userfile"
+	"unibus.internal/internal/natsd/shareset"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -55,9 +56,13 @@ func (r AccountRows) Bytes() []byte {
 // memory totals that earlier releases wrote. A share may refer to an account that isn't in the file.
 func ReadAccountRows(path string) (AccountRows, error) {
 	rows := AccountRows{Shares: []bus.AppShare{}}
-	data, err := userfile.ReadText(path)
+	file, err := ReadBytes(path)
 	if err != nil {
 		return rows, bus.E(bus.Invalid, "%w", err)
+	}
+	data, err := userfile.DecodeText(path, file)
+	if err != nil {
+		return rows, err
 	}
 
 	for i, line := range strings.Split(string(data), "\n") {
@@ -84,6 +89,8 @@ func ReadAccountRows(path string) (AccountRows, error) {
 // add parses an ACCOUNT_ or SHARE_ assignment and appends the result to r. After an error, r must not be used.
 func (r *AccountRows) add(a assignment) error {
 	switch {
+	case len(r.Accounts)+len(r.Shares) == MaxAccounts+shareset.MaxShares:
+		return fmt.Errorf("a cluster can have at most %d accounts and %d shares", MaxAccounts, shareset.MaxShares)
 	case accountKeyPattern.MatchString(a.key):
 		account, err := parseAccount(a.value)
 		if err == nil && r.Has(account.Name) {

@@ -194,9 +194,11 @@ func parseAccount(row string) (Account, error) {
 // finishAccounts parses the collected ACCOUNT_ lines into p.inv.Accounts. It computes the disk space and memory that
 // each node reserves for the accounts or, if the file sets those totals, checks that they are large enough.
 func (p *inventoryParser) finishAccounts() error {
-	lastLine := 0
 	for _, number := range slices.Sorted(maps.Keys(p.accountRows)) {
 		row := p.accountRows[number]
+		if len(p.inv.Accounts) == MaxAccounts {
+			return p.errorf(row.line, "there are %d accounts, but the limit is %d", len(p.accountRows), MaxAccounts)
+		}
 		a, err := parseAccount(row.value)
 		if err != nil {
 			return p.errorf(row.line, "%w", err)
@@ -206,7 +208,6 @@ func (p *inventoryParser) finishAccounts() error {
 		}
 		a.Line = row.line
 		p.inv.Accounts = append(p.inv.Accounts, a)
-		lastLine = row.line
 	}
 	// Sort, so that the order of the lines doesn't affect the generated configuration.
 	slices.SortFunc(p.inv.Accounts, func(a, b Account) int { return cmp.Compare(a.Name, b.Name) })
@@ -223,8 +224,6 @@ func (p *inventoryParser) finishAccounts() error {
 	}
 
 	switch {
-	case len(p.inv.Accounts) > MaxAccounts:
-		return p.errorf(lastLine, "there are %d accounts, but the limit is %d", len(p.inv.Accounts), MaxAccounts)
 	case diskGB > p.inv.AccountsDiskGB:
 		return p.errorf(p.lineOfKey[AccountsDiskKey],
 			"the accounts can store up to %d GB on one node, in addition to STORAGE_GB: set %s=%[1]d or more, "+

@@ -85,7 +85,7 @@ func (f *File) write() error {
 	if err != nil {
 		return unreadableInventoryError(err)
 	}
-	current, err := userfile.ReadFile(target, userfile.MaxFileSize)
+	current, err := userfile.ReadFile(target, maxFileSize)
 	if err != nil {
 		return unreadableInventoryError(err)
 	}

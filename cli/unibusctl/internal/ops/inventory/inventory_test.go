@@ -127,3 +127,16 @@ func TestAddressesOfSSH(t *testing.T) {
 		}
 	}
 }
+
+func FuzzParseInventory(f *testing.F) {
+	f.Add("UNIBUS_CLUSTER=unibus ROUTE_NETWORK=private\n" +
+		"NODE_1='n1 ssh=root@192.0.2.1 public=192.0.2.1 private=10.0.0.1'\n" +
+		"NODE_2='n2 ssh=root@192.0.2.2 public=192.0.2.2 private=10.0.0.2'\n" +
+		"NODE_3='n3 ssh=root@192.0.2.3 public=192.0.2.3 private=10.0.0.3'\n" +
+		"ACCOUNT_1='shop disk=1GB' ACCOUNT_2=stats\nSHARE_1='from=shop to=stats subjects=orders.>'\n")
+	f.Fuzz(func(t *testing.T, text string) {
+		if inv, err := Parse("nodes.env", []byte(text)); err == nil && len(inv.Accounts) > MaxAccounts {
+			t.Errorf("accepted %d accounts", len(inv.Accounts))
+		}
+	})
+}

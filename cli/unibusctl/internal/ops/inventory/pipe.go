@@ -16,18 +16,21 @@ var lastPipe struct {
 	data []byte
 }
 
+// maxFileSize is far above the size of an inventory with the most accounts and shares.
+const maxFileSize = 4 << 20
+
 // ReadBytes returns the contents of an inventory file. If path is a pipe, which can be read only once, it caches the
 // contents and returns them again on later calls.
 func ReadBytes(path string) ([]byte, error) {
 	info, err := os.Stat(path)
 	if err != nil || info.Mode().IsRegular() {
-		return userfile.ReadFile(path, userfile.MaxFileSize)
+		return userfile.ReadFile(path, maxFileSize)
 	}
 
 	lastPipe.Lock()
 	defer lastPipe.Unlock()
 	if !os.SameFile(info, lastPipe.info) {
-		data, err := userfile.ReadFile(path, userfile.MaxFileSize)
+		data, err := userfile.ReadFile(path, maxFileSize)
 		if err != nil {
 			return nil, err
 		}

@@ -178,6 +178,8 @@ type confFile struct {
 	tree        map[string]any // result of the parser
 	rawValues   map[confKey]string
 	size        int               // total bytes of all files
+	tokenCount  int               // total words and brackets of all files
+	fileOrder   map[string]int    // where each path first appears in files
 	beforeParse func(text string) // if not nil, called with each file's text before it is parsed
 }
 
@@ -194,10 +196,14 @@ type confKey struct {
 	key string
 }
 
+func newConfFile() *confFile {
+	return &confFile{rawValues: map[confKey]string{}, fileOrder: map[string]int{}}
+}
+
 // readConf parses path and all included files. A variable that no file defines
 // comes from the environment of this process.
 func readConf(path string) (*confFile, error) {
-	c := &confFile{rawValues: map[confKey]string{}}
+	c := newConfFile()
 	tree, err := c.parseFile(path, confPos{path, 1}, nil /* includeStack */, &confBlock{blocks: map[string]confPos{}})
 	if err != nil {
 		return nil, err
@@ -213,8 +219,9 @@ type confBlock struct {
 	blocks map[string]confPos // the blocks inside, by name
 }
 
-// confTokenPattern matches comments, strings, includes, URLs, brackets and bare words.
-var confTokenPattern = regexp.MustCompile(`(?i)#.*|//.*|"(?:\\.|[^"\\])*"|'[^']*'|` +
+// confTokenPattern matches comments, strings (also of several lines, in parentheses), includes, URLs, brackets and bare
+// words.
+var confTokenPattern = regexp.MustCompile(`(?i)#.*|//.*|"(?:\\.|[^"\\])*"|'[^']*'|\((?s:.*?)(?:\n\)(?:\n|$)|$)|` +
 	`include[ \t]+("[^"]*"|'[^']*'|[^\s;}]+)|[a-z+-]+://[^\s,;\]}]*|[{}\[\]]|[^\s{}\[\],;:=]+`)
 
 // parseFile parses the nats-server configuration file at path. The server's own parser does the real work. But first, a
@@ -236,13 +243,16 @@ func (c *confFile) parseFile(path string, includePos confPos, includeStack []str
 	data, err := c.readWithinTotalLimit(path)
 	switch {
 	case errors.Is(err, errTooLarge):
-		return nil, &confError{pos: confPos{path, 1}, problem: errTooLarge.Error(), fix: "check that this is the right file"}
+		return nil, limitError(confPos{path, 1}, errTooLarge)
 	case errors.Is(err, fs.ErrNotExist) && len(includeStack) > 0:
 		return nil, missingIncludeError(path, includePos)
 	case err != nil:
 		return nil, &confError{pos: includePos, problem: err.Error(), fix: "run as a user who may read the configuration", readErr: err}
 	}
 
+	if _, isRepeated := c.fileOrder[path]; !isRepeated {
+		c.fileOrder[path] = len(c.files)
+	}
 	c.files = append(c.files, path)
 	includeStack = append(slices.Clip(includeStack), path)
 	if bytes.HasPrefix(data, []byte("\uFEFF")) || bytes.ContainsRune(data, 0) { // UTF-16 has a zero byte beside each Latin letter
@@ -266,6 +276,9 @@ func (c *confFile) parseFile(path string, includePos confPos, includeStack []str
 	if err != nil {
 		return nil, locateParseError(err, path, unclosed)
 	}
+	if err := new(expansion).measure(tree, 0 /* depth */); err != nil {
+		return nil, limitError(confPos{path, 1}, err)
+	}
 	return tree, nil
 }
 
@@ -278,7 +291,15 @@ func (c *confFile) scan(path, text string, includeStack []string, outerBlock *co
 	earlierWords := map[string]bool{} // these include the names of all variables defined so far
 	pos := confPos{path, 1}
 	linesCountedTo := 0 // pos.line has counted the line breaks up to this offset
-	for _, match := range confTokenPattern.FindAllStringSubmatchIndex(text, -1) {
+	matches, err := c.tokenize(text)
+	if err != nil {
+		return nil, limitError(pos, err)
+	}
+	for _, match := range matches {
+		if len(openBlocks) > maxConfDepth+1 {
+			return nil, limitError(pos, errTooDeep)
+		}
+
 		// match[0:2] are the offsets of the token. For an include directive, match[2:4] are those of the file name, and
 		// otherwise -1.
 		word := text[match[0]:match[1]]
@@ -464,5 +485,5 @@ func childPath(path, name string) string {
 
 // comparePos orders positions by the order in which their files were included, and then by line.
 func (c *confFile) comparePos(a, b confPos) int {
-	return cmp.Or(cmp.Compare(slices.Index(c.files, a.file), slices.Index(c.files, b.file)), cmp.Compare(a.line, b.line))
+	return cmp.Or(cmp.Compare(c.fileOrder[a.file], c.fileOrder[b.file]), cmp.Compare(a.line, b.line))
 }

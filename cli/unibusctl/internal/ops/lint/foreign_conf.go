@@ -37,7 +37,7 @@ func ParseForeignConf(path string, defineEnvVar func(variable string)) (tree map
 		}
 	}()
 
-	c := &confFile{rawValues: map[confKey]string{}}
+	c := newConfFile()
 	c.beforeParse = func(text string) {
 		for _, match := range variablePattern.FindAllStringSubmatch(text, -1) { // match[1] is the variable's name
 			if !isInEnvironment(match[1]) {
