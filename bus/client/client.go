@@ -155,7 +155,7 @@ func (c *Client) Do(
 // refreshes the single sign-on access and retries: a rejected request has had no effect.
 func (c *Client) send(ctx context.Context, r apiconn.Request) (*apiconn.Response, error) {
 	attempt := func() (*apiconn.Response, error) {
-		if batcher := c.batcher.Load(); batcher != nil {
+		if batcher := c.batcher.Load(); batcher != nil && !readsCollection(r) {
 			return batcher.Send(ctx, r)
 		}
 		return c.cluster.Send(ctx, r)
@@ -168,6 +168,13 @@ func (c *Client) send(ctx context.Context, r apiconn.Request) (*apiconn.Response
 		return attempt()
 	}
 	return resp, err
+}
+
+// readsCollection reports whether r reads a top-level path, such as /v1/users. Those aren't batched: their responses are
+// large, and each page of one list would wait for the pages of the others.
+func readsCollection(r apiconn.Request) bool {
+	path, _, _ := strings.Cut(r.Path, "?")
+	return r.Method == http.MethodGet && strings.Count(path, "/") == 2
 }
 
 // requestJSON sends r to the path to, and decodes the JSON response into a T. If body is not nil, it is sent as JSON. An
