@@ -116,11 +116,11 @@ type Hook struct {
 // Parse parses an access file. It rejects the whole file on any error, because a skipped line could be the one that removes
 // access, or could name a member whom Options.Prune would then remove.
 func Parse(r io.Reader) (File, error) {
-	return parse(r, new(yaml.Node))
+	return parse(r, &source{})
 }
 
-// parse implements Parse, and also stores the file's YAML tree in root.
-func parse(r io.Reader, root *yaml.Node) (f File, err error) {
+// parse implements Parse, and also stores the file's text in origin.
+func parse(r io.Reader, origin *source) (f File, err error) {
 	text, err := userfile.ReadAll(r, maxFileBytes)
 	switch {
 	case errors.Is(err, userfile.ErrFileTooLarge):
@@ -133,6 +133,8 @@ func parse(r io.Reader, root *yaml.Node) (f File, err error) {
 		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
 	}
 
+	origin.text = text
+	root := new(yaml.Node)
 	if err := parseTree(text, root); err != nil {
 		return f, err
 	}

@@ -129,13 +129,13 @@ func Union[M ~map[K]V, K comparable, V any](a, b M) M {
 func (s *source) add(part *source) (offset int) {
 	// Find the last line number in use. Merging drops a key that is already present, so the last lines of the previous
 	// file may be missing from the tree. They are still taken.
-	offset = lastLine(s.root)
+	offset = lastLine(s.tree())
 	if n := len(s.mergedFiles); n > 0 {
 		offset = max(offset, s.mergedFiles[n-1].end)
 	}
 
 	// Renumber, and remember which range of lines belongs to part.
-	shiftLines(part.root, offset)
+	shiftLines(part.tree(), offset)
 	s.mergedFiles = append(s.mergedFiles, mergedFile{part.name, offset, lastLine(part.root) /* end */})
 	mergeNodes(s.root.Content[0], part.root.Content[0])
 	return offset

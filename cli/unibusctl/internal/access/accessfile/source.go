@@ -20,9 +20,20 @@ import (
 // source is the document from which a File was read.
 type source struct {
 	name string
-	root *yaml.Node
+	text []byte
+	root *yaml.Node // see tree
 
 	mergedFiles []mergedFile // the files that Merge has added to root
+}
+
+// tree returns the document's YAML tree. It parses the text again at the first call, because the tree takes far more
+// memory than the File, and a single valid file never needs it.
+func (s *source) tree() *yaml.Node {
+	if s.root == nil {
+		s.root = new(yaml.Node)
+		_ = yaml.Unmarshal(s.text, s.root) // Parse has accepted the text
+	}
+	return s.root
 }
 
 // mergedFile is a file that Merge has added. In the merged document, its lines are numbered from offset+1 to end.
@@ -43,13 +54,13 @@ var linePattern = regexp.MustCompile(`(^|; )(?:yaml: )?line (\d+):`)
 // ParseNamed is like Parse, for the file at the path name. It also reads the key files that the access file refers to.
 // Its errors, and those of MakePlan about the result, point to NAME:LINE, as editors expect.
 func ParseNamed(name string, r io.Reader) (File, error) {
-	root := new(yaml.Node)
-	f, err := parse(r, root)
+	origin := &source{name: name}
+	f, err := parse(r, origin)
 	parseErr, isParseErr := errors.AsType[*bus.Error](err)
 
 	// If parsing succeeded, or failed with an error other than a bus.Error, there are no line numbers to rewrite.
 	if !isParseErr {
-		f.source = &source{name: name, root: root}
+		f.source = origin
 		if err != nil {
 			return f, err
 		}
@@ -76,7 +87,7 @@ func (s *source) locate(path []any) string {
 		return ""
 	}
 
-	node := s.root.Content[0] // the top-level mapping of the YAML document
+	node := s.tree().Content[0] // the top-level mapping of the YAML document
 	line := node.Line
 	for _, key := range path {
 		name, value := findChild(node, fmt.Sprint(key))
