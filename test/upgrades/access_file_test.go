@@ -6,12 +6,14 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -124,4 +126,28 @@ func waitForUpgradeReports(w team.GrantWorld, upgraded int) {
 			return nil
 		})
 	}
+}
+
+// A node of the previous release can't add a user with their settings in one request, and must not drop them.
+func TestUserSetupWithOlderNodes(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	w := team.Start(t, cluster.Options{Bin: cluster.Released(t, cluster.Release12b), Accounts: []string{"shop"}, Long: true})
+	api := w.SDK(t, w.Admin)
+	api.EnableBatching()
+
+	// Concurrent requests share a batch, as those of apply do.
+	var adding sync.WaitGroup
+	for _, name := range []bus.Handle{"web", "mailer"} {
+		key := team.NewPerson(t, string(name)).Key()
+		adding.Go(func() {
+			grant := bus.InitialGrant{Account: "shop", Change: record.GrantExactly(bus.ReadOnlyRights())}
+			_, addErr := api.AddUserWith(t.Context(), key, name, bus.Member, bus.UserSetup{Machine: true, DisableKey: true, Grants: []bus.InitialGrant{grant}})
+			u, err := api.User(t.Context(), string(name))
+			if addErr != nil || err != nil || !u.Machine || !u.KeyDisabled || len(u.Grants) != 1 || !u.Grants[0].IsReadOnly() {
+				t.Errorf("%s is %+v: %v, %v", name, u, addErr, err)
+			}
+		})
+	}
+	adding.Wait()
 }

@@ -13,6 +13,17 @@ type AddUser struct {
 	SignPub PublicKey  `json:"sign_pub"`
 	Handle  bus.Handle `json:"handle"`
 	Role    bus.Role   `json:"role"`
+
+	Machine    bool `json:"machine,omitempty" doc:"Set to true if the user is a host or application."`
+	DisableKey bool `json:"disable_key,omitempty" doc:"Set to true, along with machine, to permanently disable the key, so that the user only logs in with tokens."`
+
+	Grants []InitialGrant `json:"grants,omitempty" maxItems:"8" doc:"The application accounts to grant, in order. If one is rejected, the user isn't added."` // at most bus.MaxInitialGrants
+}
+
+// InitialGrant is a grant in the body of POST /v1/users.
+type InitialGrant struct {
+	Account bus.AppAccount `json:"app_account" doc:"The application account to grant."`
+	Grant
 }
 
 // PatchUser is the body of PATCH /v1/users/{user}.

@@ -97,7 +97,11 @@ func (l *Live) checkAccountDeclared(ctx context.Context, account bus.AppAccount,
 	if _, hasGrant := u.GrantFor(account, state.Now); err != nil || hasGrant {
 		return err
 	}
+	return l.checkNewGrantPossible(ctx, account)
+}
 
+// checkNewGrantPossible returns an error if a running server lacks an application account.
+func (l *Live) checkNewGrantPossible(ctx context.Context, account bus.AppAccount) error {
 	if _, err := bus.ParseAppAccount(string(account)); err != nil {
 		return err
 	}

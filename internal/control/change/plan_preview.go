@@ -222,6 +222,9 @@ func ssoUsersAmong(state access.State, keys []bus.UserKey) (users []record.User)
 // WithGrantDefaults returns request with the settings that it omits, such as a preset's inbox, taken from the user's
 // present or earlier grant for account, or else from the defaults. user is a username or a key.
 func WithGrantDefaults(state access.State, account bus.AppAccount, user string, request bus.GrantChange) bus.GrantChange {
+	if request.Rights == nil || !request.Rights.NeedsDefaults() {
+		return request
+	}
 	u, _, _ := state.Find(user)
 	return request.WithDefaults(account, access.GrantInfos(u, state.Now, access.CurrentAndEndedGrants)...)
 }

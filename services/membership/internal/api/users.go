@@ -243,6 +243,15 @@ func (r *addUserRequest) target(*caller) target {
 	return target{user: k}
 }
 
+func (r *addUserRequest) setup() bus.UserSetup {
+	setup := bus.UserSetup{Machine: r.Machine, DisableKey: r.DisableKey}
+	for _, g := range r.Grants {
+		request := grantRequest{Grant: g.Grant}
+		setup.Grants = append(setup.Grants, bus.InitialGrant{Account: g.Account, Change: request.change()})
+	}
+	return setup
+}
+
 type patchUserRequest struct {
 	userPath
 	apibody.PatchUser
@@ -409,7 +418,7 @@ func userOperations() []operation {
 				"revoked.",
 			Body: apibody.AddUser{SignPub: exampleHex, Handle: "alice", Role: bus.Member}, Errors: []int{http.StatusForbidden, http.StatusConflict},
 		}, http.StatusCreated, audit.UserAdd, func(_ *api, ctx context.Context, c *caller, in *addUserRequest) (bus.Change, error) {
-			return c.admin.AddUser(ctx, in.target(c).user, in.Handle, in.Role)
+			return c.admin.AddUserWith(ctx, in.target(c).user, in.Handle, in.Role, in.setup())
 		}),
 		readOperation(route.Spec{
 			ID: "listUsers", Method: http.MethodGet, Path: "/v1/users", Tag: "users", Summary: "List users",
