@@ -126,6 +126,7 @@ type applier struct {
 	manualFixes          int               // see Plan
 	incomplete           error             // see Plan
 	totalSteps           int               // number of steps in this run, including finished ones
+	lastGrants           grantSnapshot     // from the previous comparison
 	lastProgressAt       time.Time         // when progress was last printed
 
 	isPreexistingInvite map[string]bool // by ID: the invite existed before this run
@@ -259,87 +260,6 @@ func (a *applier) preview(ctx context.Context, request bus.PlanRequest) (bus.Pla
 			WithHint("upgrade at least one node, or add --direct")
 	}
 	return preview, err
-}
-
-// readState reads the parts of the cluster's state that the access file depends on. It also checks a new identity
-// provider, if the file has one.
-func (a *applier) readState(ctx context.Context) (accessplan.State, error) {
-	ctx, cancel := a.WithTimeout(ctx, StateTimeout)
-	defer cancel()
-	if a.Account != "" {
-		return a.readAccountState(ctx)
-	}
-
-	hasAccountsAndQueues := a.file.Version >= accessfile.Version3 // earlier files can't describe them
-	state, err := a.readLists(ctx)
-	if err != nil {
-		return state, err
-	}
-
-	// Whether these are needed depends on the lists.
-	if err := readLimits(ctx, &state, a.cluster, a.file); err != nil {
-		return state, err
-	}
-	if a.needsSSO(state) {
-		if err := readSSO(ctx, &state, a.Accounts); err != nil {
-			return state, err
-		}
-	}
-	if state.NeedsTokens(a.file) {
-		if err := readTokens(ctx, &state, a.Grants); err != nil {
-			return state, err
-		}
-	}
-	if err := a.checkIssuer(ctx, state.SSO); err != nil {
-		return state, err
-	}
-	if a.ReadStreams != nil {
-		state.ReadTestedStreams(ctx, a.ReadStreams, a.file.Tests)
-	}
-	if !hasAccountsAndQueues {
-		return state, nil
-	}
-
-	// The queues come last, because a broken stream may use up the time.
-	err = readQueues(ctx, &state, a.Queues)
-	readConsumerUsage(ctx, &state, a.Queues, a.file)
-	return state, err
-}
-
-// readLists reads the lists that every plan needs. A file of any version can end grants and workload logins.
-func (a *applier) readLists(ctx context.Context) (accessplan.State, error) {
-	s := accessplan.State{Now: a.Now()}
-	if !a.Direct {
-		me, err := a.cluster.Me(ctx)
-		if err != nil {
-			return s, err
-		}
-		if err := redirectOwner(me, bus.Command("unibusctl apply %s", a.Invoked().Args)); err != nil {
-			return s, err
-		}
-		s.Caller = me.Handle
-	}
-
-	err := readConcurrently(
-		func() error { return readUsers(ctx, &s, a.cluster) },
-		func() error { return readInvitesAndHooks(ctx, &s, a.cluster) },
-		func() error {
-			return readRooms(ctx, &s, a.cluster, append(slices.Clip(a.rooms), a.file.Tests.Rooms()...))
-		},
-		func() error { return readGrants(ctx, &s, a.Grants) },
-		func() error { return readWorkloads(ctx, &s, a.Workloads) },
-		func() error {
-			s.FormerNames, _ = a.cluster.FormerNames(ctx) // best effort: the cluster itself rejects former names later
-			readDeclaredAccounts(ctx, &s, a.Grants, a.file)
-			return nil
-		},
-	)
-	return s, err
-}
-
-// needsSSO reports whether the plan can depend on the settings of single sign-on.
-func (a *applier) needsSSO(s accessplan.State) bool {
-	return a.file.SSO != nil || a.Strict || slices.ContainsFunc(s.Users, func(u bus.UserInfo) bool { return u.Kind().UsesSSO() })
 }
 
 // maxListedLeftAlone keeps a small file for a large cluster from printing all of its users.
@@ -495,7 +415,8 @@ func (a *applier) applyPlan(parent context.Context, p accessplan.Plan) (err erro
 	}
 
 	a.recordNotes(p)
-	a.totalSteps = len(a.result.Steps) + len(p.Steps)
+	earlierSteps := len(a.result.Steps)
+	a.totalSteps = earlierSteps + len(p.Steps)
 
 	for remaining := p.Steps; len(remaining) > 0; {
 		stageSize := 1
@@ -508,6 +429,7 @@ func (a *applier) applyPlan(parent context.Context, p accessplan.Plan) (err erro
 			a.confirmRevocations(parent)
 		}
 		if err := a.applyStage(parent, remaining[:stageSize]); err != nil {
+			a.reportStepsMadeEarly(p.Steps, a.result.Steps[earlierSteps:])
 			return err
 		}
 		remaining = remaining[stageSize:]
@@ -515,6 +437,19 @@ func (a *applier) applyPlan(parent context.Context, p accessplan.Plan) (err erro
 
 	a.confirmRevocations(parent)
 	return nil
+}
+
+// reportStepsMadeEarly reports the steps that a failed run didn't reach, but whose changes an earlier step has made.
+func (a *applier) reportStepsMadeEarly(steps []accessplan.Step, reported []appliedStep) {
+	isReported := map[string]bool{}
+	for _, s := range reported {
+		isReported[s.What] = true
+	}
+	for _, s := range steps {
+		if s.IsMadeEarly != nil && s.IsMadeEarly() && !isReported[s.Description] {
+			_ = a.appendAndPrintStep(s) // the run's own error matters more than one of the output
+		}
+	}
 }
 
 // stepResult is the result of a step.

@@ -20,13 +20,17 @@ type grantLister interface {
 // readGrants reads the current and the ended grants into s: those of s.Account if that is set, and otherwise all.
 func readGrants(ctx context.Context, s *accessplan.State, from grantLister) error {
 	all, err := from.Grants(ctx, bus.GrantQuery{Account: s.Account, All: true})
+	setGrants(s, all)
+	return err
+}
 
+// setGrants sorts all, which it modifies, into the current and the ended grants of s.
+func setGrants(s *accessplan.State, all []bus.GrantInfo) {
 	// Skip users who are themselves revoked, since a plan gives them nothing.
 	all = slices.DeleteFunc(all, func(g bus.GrantInfo) bool { return g.Status == bus.Revoked })
 	hasEnded := func(g bus.GrantInfo) bool { return g.Ended }
 	s.EndedGrants = lists.Filter(all, hasEnded)
 	s.Grants = slices.DeleteFunc(all, hasEnded)
-	return err
 }
 
 // readTokens reads the cluster's login tokens into s.

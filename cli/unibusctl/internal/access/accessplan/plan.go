@@ -46,6 +46,7 @@ type Options struct {
 	Grants   Grants
 	Queues   Queues // nil with --direct
 	Invites  InviteRenewer
+	Users    UserAdder // if nil, each step of a new user sends its own request
 
 	Workloads   Workloads
 	Preview     Previewer    // says what the steps would do
@@ -86,6 +87,9 @@ type Step struct {
 	// ShowsSecret is set if the step, or a later plan's step that it causes, prints a secret unless that goes to a file.
 	ShowsSecret bool
 	IsCleanup   bool // it removes only what has stopped working
+
+	// IsMadeEarly, if not nil, reports whether an earlier step has already made this step's change.
+	IsMadeEarly func() bool
 }
 
 // StepResult is the result of a step.
@@ -272,6 +276,8 @@ func MakePlan(f accessfile.File, s State, o Options) (Plan, error) {
 		plan.Notes = append(plan.Notes, note)
 		plan.Incomplete = failure
 	}
+
+	p.combineUserAdditions()
 
 	// Export the steps. Those of one phase form a stage, and may run concurrently.
 	for _, step := range p.steps {

@@ -240,6 +240,7 @@ func connectAccessFile(ctx context.Context, a *cmdutil.App, o *accessapply.Apply
 	o.Grants = b
 	o.Workloads = b
 	o.Invites = b
+	o.Users = b
 	o.Queues = queuesOf(b)
 
 	switch api, isAPI := b.(*client.Client); {

@@ -23,6 +23,8 @@ type Backend interface {
 	loginBackend
 	offboard.Cluster
 	workloadBackend
+	// AddUserWith adds a user together with their first settings and grants.
+	AddUserWith(ctx context.Context, key bus.UserKey, handle bus.Handle, role bus.Role, setup bus.UserSetup) (bus.Change, error)
 	// Me returns the user of --identity.
 	Me(ctx context.Context) (bus.UserDetail, error)
 	// UserAccess returns a user's access and the credentials that the user has seen, for previewing a change.
