@@ -86,6 +86,7 @@ var Table = slices.Concat(
 	core,
 	migratePlanControls,
 	proxyControls,
+	accessFiles,
 	requests,
 	topics,
 	gateway,
