@@ -42,10 +42,11 @@ func grantAccount(state access.State, grantor string, user record.User, account 
 func checkOwnershipAsRequested(state access.State, updated record.User, account bus.AppAccount, request bus.GrantChange) error {
 	switch {
 	case request.Delegate && updated.HasOwnerGrant(account, state.Now):
-		return bus.E(bus.Conflict, "can't delegate the grant of %s, because only admins control the grants of an account's owners", updated.Handle)
+		return bus.E(bus.Conflict, "can't delegate the grant of %s, because only admins control an owner's access", updated.Handle)
 	// Full access is no restriction of what a group gives, so nothing would be stored.
 	case request.Rights != nil && !request.Rights.Owner && updated.Owns(account, state.Now):
-		return bus.E(bus.Conflict, "%s would remain an owner of account %s, because a single sign-on group makes them one", updated.Handle, account).
+		return bus.E(bus.Conflict, "%s would remain an owner of account %s, because a single sign-on group makes them one",
+			updated.Handle, account).
 			WithHint("remove them from the group, or give them a grant of their own: unibusctl account grant %s %s --full --expires never",
 				account, updated.Handle)
 	}

@@ -41,7 +41,8 @@ func (a *Attempt) checkInviter(ctx context.Context, state access.State, req bus.
 		return err
 	}
 	if len(stored) >= record.MaxHomeInvites {
-		return bus.E(bus.Conflict, "account %s has %d invites, the most it may have. Used and withdrawn ones count for 31 days", req.Home, len(stored)).
+		return bus.E(bus.Conflict, "account %s has %d invites, the most it may have. Used and withdrawn ones count for 31 days",
+			req.Home, len(stored)).
 			WithHint("ask an admin to invite the user")
 	}
 	return nil

@@ -118,7 +118,8 @@ func checkOwnersRequest(state access.State, user record.User, account bus.AppAcc
 }
 
 func notDelegatedError(user record.User, account bus.AppAccount) error {
-	return bus.E(bus.Forbidden, "an admin controls the access of %s to account %s, so owners can only restrict or revoke it", user.Handle, account).
+	return bus.E(bus.Forbidden, "an admin controls the access of %s to account %s, so owners can only restrict or revoke it",
+		user.Handle, account).
 		WithHint("to hand it over to the owners, an admin runs: unibusctl account grant %s %s --delegate", account, user.Handle)
 }
 
@@ -173,7 +174,8 @@ func checkOwnerMayAddLogin(state access.State, owner, user record.User, account 
 		return bus.E(bus.Forbidden, "an owner can create logins only for the services of account %s, and %s isn't one", account, user.Handle).
 			WithHint("create a service whose name starts with %s-, or ask an admin to hand this one over", account)
 	case !user.Kind().IsMachine():
-		return bus.E(bus.Forbidden, "can't create a login for %s, who is not a machine user: a person creates their own login tokens", user.Handle)
+		return bus.E(bus.Forbidden, "can't create a login for %s, who is not a machine user: a person creates their own login tokens",
+			user.Handle)
 	}
 	return nil
 }
