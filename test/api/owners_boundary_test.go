@@ -194,7 +194,8 @@ func (p *probe) try(c boundaryCase) {
 
 	outside := p.send(c.request, p.other)
 	p.wantStatus(c.request, p.other, outside, statusesOf[c.outcomes[p.column+otherTeamOffset]]...)
-	if outside.Status >= http.StatusBadRequest {
+	isFilteredByTeam := strings.Contains(c.request, "=$account") || strings.Contains(c.request, "=$token")
+	if outside.Status >= http.StatusBadRequest || isFilteredByTeam {
 		p.wantSameAsMissing(c.request, outside)
 	}
 
@@ -243,7 +244,7 @@ func (p *probe) wantStatus(request string, at *accountTeam, r *team.Response, wa
 	}
 }
 
-// wantSameAsMissing checks that foreign, the rejection of a request about the other team, is the one for a team that doesn't
+// wantSameAsMissing checks that foreign, the response to a request about the other team, is the one for a team that doesn't
 // exist, apart from the names in the request.
 func (p *probe) wantSameAsMissing(request string, foreign *team.Response) {
 	p.t.Helper()

@@ -64,7 +64,7 @@ var boundaryCases = []boundaryCase{
 
 	// What viewers may read.
 	{"listAppAccounts", "yyy yyy", "GET /v1/app-accounts", "$own-stream"},
-	{"listAppAccounts", "yyy nnn", "GET /v1/app-accounts?app_account=$account", "$own-stream"},
+	{"listAppAccounts", "yyy yyy", "GET /v1/app-accounts?app_account=$account", "$own-stream"},
 	{"listAppAccounts", "fff fff", "GET /v1/app-accounts?user=$shared", ""},
 	{"listAppStreams", "yyy yyy", "GET /v1/app-streams", "$own-stream"},
 	{"listAppStreams", "yyy fff", "GET /v1/app-streams?app_account=$account", "$own-stream"},

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -230,13 +231,19 @@ func parseRequest(line string) team.Request {
 func (w *ownersWorld) send(t *testing.T, node int, p *team.Person, line string) (r *team.Response) {
 	t.Helper()
 	q := parseRequest(line)
-	cluster.WaitFor(t, cluster.Patience, "a response to "+line, func() (err error) {
-		r, err = w.API(node, p).Send(t.Context(), q)
+	ctx, cancel := context.WithTimeout(t.Context(), cluster.Patience)
+	defer cancel()
+
+	err := cluster.Poll(ctx, func(ctx context.Context) (err error) {
+		r, err = w.API(node, p).Send(ctx, q)
 		if err == nil && r.IsRetryable(q.Method) {
 			return fmt.Errorf("the response is %s", r)
 		}
 		return err
 	})
+	if err != nil {
+		t.Fatalf("%s: %v", line, err)
+	}
 	return r
 }
 

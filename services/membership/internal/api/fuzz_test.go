@@ -24,8 +24,8 @@ func fuzzInputs() map[string]func() any {
 		"listUsers": func() any { return new(listUsersQuery) }, "changeUser": func() any { return new(patchUserRequest) },
 		"listRooms": func() any { return new(listRoomsQuery) }, "changeRoom": func() any { return new(patchRoomRequest) },
 		"listMembers": func() any { return new(listMembersQuery) }, "setMember": func() any { return new(setMemberRequest) },
-		"listAudit": func() any { return new(auditQuery) }, "createInvite": func() any { return new(apibody.CreateInvite) },
-		"setEncryptionKey": func() any { return new(encryptionKeyRequest) }, "withdrawInvite": func() any { return new(invitePath) },
+		"listAudit": func() any { return new(auditQuery) }, "createInvite": func() any { return new(createInviteRequest) },
+		"setEncryptionKey": func() any { return new(encryptionKeyRequest) }, "withdrawInvite": func() any { return new(withdrawInviteRequest) },
 	}
 }
 

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"net/http"
 	"slices"
 
 	"unibus.internal/services/membership/internal/api/openapi"
@@ -33,6 +34,9 @@ const (
 func openAPIDocument(version string) []byte {
 	var routes []route.Route
 	for _, o := range operations() {
+		if !slices.Contains(homeUserOperations, o.ID) && !slices.Contains(o.Errors, http.StatusForbidden) {
+			o.Errors = slices.Concat(o.Errors, []int{http.StatusForbidden})
+		}
 		routes = append(routes, o.Route)
 	}
 	return openapi.Build(version, routes)

@@ -98,7 +98,7 @@ func TestOwnerFindsOnlyTeammates(t *testing.T) {
 	foreignSuspended := ts.user("sam", "lab", fullRights)
 	foreignSuspended.Status = bus.Suspended
 	foreignService := ts.user("lab-svc", "lab", fullRights)
-	foreignService.Home = "lab"
+	foreignService.Home, foreignService.DefaultAccount = "lab", "lab"
 	for _, u := range []record.User{suspended, foreignSuspended, foreignService, ts.user("lea", "lab", fullRights)} {
 		ts.put(u)
 	}
