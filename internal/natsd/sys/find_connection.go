@@ -1,6 +1,7 @@
 package sys
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -18,7 +19,12 @@ func (m *Monitor) FindConnection(ctx context.Context, cid uint64) (Connection, e
 		return Connection{}, fmt.Errorf("the server has no connection %d", cid)
 	}
 
-	conn := Connection{rawJSON: list.Connections[0]}
+	// The monitoring port indents its JSON, but the readers of Tags expect the compact form.
+	var compact bytes.Buffer
+	if err := json.Compact(&compact, list.Connections[0]); err != nil {
+		return Connection{}, err
+	}
+	conn := Connection{rawJSON: compact.Bytes()}
 	ForEachMember(conn.rawJSON, conn.setField)
 	return conn, nil
 }
