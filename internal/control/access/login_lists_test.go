@@ -242,6 +242,7 @@ func BenchmarkLists(b *testing.B) {
 			{"page-of-tokens", func() { _, _, _ = access.ListLoginTokens(s, bus.LoginTokenQuery{}, laterPage) }},
 			{"users-by-prefix", func() { keysOf(access.UsersWithPrefix(s, "shop-1", "")) }},
 			{"users-by-key", func() { keysOf(access.UsersWithKeys(s, keys[:20], "")) }},
+			{"seen-by-one-user", func() { access.SeenBy(s, keys[0]) }},
 			{"apply-record", func() { table.Clone().Put(changed) }},
 		} {
 			b.Run(fmt.Sprintf("%s/users=%d", c.name, size), func(b *testing.B) {

@@ -50,7 +50,8 @@ func (t *Table) updateMemberIndexes(e *entry, op indexOp) {
 	}
 }
 
-// indexUser adds the user record e to the indexes of single sign-on accounts, key rotations and logins, or removes it.
+// indexUser adds the user record e to the indexes of single sign-on accounts, key rotations, logins and creators, or
+// removes it.
 func (t *Table) indexUser(e *entry, op indexOp) {
 	add := op == addToIndex
 	u := e.user
@@ -64,6 +65,7 @@ func (t *Table) indexUser(e *entry, op indexOp) {
 		setIf(t.rotations, u.Rotates.Hex()+" "+string(u.Handle)+" "+e.key, e, add)
 	}
 	t.indexLogins(e, op)
+	t.countCreators(e, op)
 }
 
 // setIf stores v under key if set is true, and otherwise deletes key.

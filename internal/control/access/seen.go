@@ -26,7 +26,45 @@ func NewSeenIndex(s State) *SeenIndex {
 	index := NewSeenHookIndex(s)
 	index.addUsers()
 	index.addLogins()
+	index.addIssuers()
 	return index
+}
+
+// NewSeenIndexFor returns an index that is complete only for user k. Most users have created nothing for anybody else,
+// and then it doesn't take reading all users.
+func NewSeenIndexFor(s State, k bus.UserKey) *SeenIndex {
+	for nkey := range s.keyAndFormerKeys(k) {
+		if _, isCreator := s.table.creatorCounts.Get(nkey); isCreator {
+			return NewSeenIndex(s)
+		}
+	}
+	index := NewSeenHookIndex(s)
+	index.addIssuers()
+	return index
+}
+
+// countCreators counts who created the user record e and its logins in Table.creatorCounts, or takes that back. It must
+// cover every creator that addUsers and addLogins index, except for users' own tokens, which SeenBy never lists.
+func (t *Table) countCreators(e *entry, op indexOp) {
+	count := func(creator string) {
+		n, _ := t.creatorCounts.Get(creator)
+		if op == addToIndex {
+			n++
+		} else {
+			n--
+		}
+		setIf(t.creatorCounts, creator, n, n > 0)
+	}
+
+	count(e.user.CreatedBy)
+	for _, token := range e.user.LoginTokens() {
+		if token.CreatedBy != e.user.Key.NKey() {
+			count(token.CreatedBy)
+		}
+	}
+	for _, w := range e.user.WorkloadLogins() {
+		count(w.CreatedBy)
+	}
 }
 
 // NewSeenHookIndex indexes only the hooks in s, which doesn't take reading all users. Its SeenBy lists the hooks whose
@@ -68,6 +106,9 @@ func (index *SeenIndex) addLogins() {
 			index.workloads[w.CreatedBy] = append(index.workloads[w.CreatedBy], w)
 		}
 	}
+}
+
+func (index *SeenIndex) addIssuers() {
 	for _, issuer := range index.state.Issuers() {
 		if !issuer.Removed {
 			index.issuers[issuer.ChangedBy] = append(index.issuers[issuer.ChangedBy], issuer.Name)
@@ -88,7 +129,7 @@ func (index *SeenIndex) addHooks() {
 }
 
 // SeenBy is like SeenIndex.SeenBy, for a single user.
-func SeenBy(s State, k bus.UserKey) bus.Credentials { return NewSeenIndex(s).SeenBy(k) }
+func SeenBy(s State, k bus.UserKey) bus.Credentials { return NewSeenIndexFor(s, k).SeenBy(k) }
 
 // SeenBy answers the question "which secrets could user k still use after being revoked?". It returns other users'
 // credentials that k has created or seen, and that still work: machine users' keys, login tokens and webhooks. It also

@@ -47,7 +47,7 @@ func Departed(state access.State, k bus.UserKey) (d bus.DepartedUser, ok bool) {
 	if !hasDeparted(u, state.Now) {
 		return d, false
 	}
-	return describeDeparted(state, access.NewSeenIndex(state), u), true
+	return describeDeparted(state, access.NewSeenIndexFor(state, u.Key), u), true
 }
 
 // hasDeparted reports whether u is the newest record of a user who has no access.
@@ -135,7 +135,7 @@ func (s *Store) KeepSecrets(ctx context.Context, k bus.UserKey) (Result, error) 
 			return Result{}, err
 		}
 
-		departed := describeDeparted(state, access.NewSeenIndex(state), oldUser)
+		departed := describeDeparted(state, access.NewSeenIndexFor(state, oldUser.Key), oldUser)
 		ids := []string{}
 		selectSecrets(departed.Left, func(id string) bool { ids = append(ids, id); return false })
 
