@@ -107,7 +107,7 @@ func TestCommandsSendNoExtraRequests(t *testing.T) {
 		run := newAPIRunner(t, func(w http.ResponseWriter, r *http.Request) {
 			asked = append(asked, r.URL.Path)
 			w.Header().Set("Content-Type", "application/json")
-			_, _ = io.WriteString(w, `{"user": {}, "records": [{"actor": "UA"}]}`)
+			_, _ = io.WriteString(w, `{"user": {}, "records": [{"actor": "`+bus.SystemKey().NKey()+`"}]}`)
 		})
 		if code, _, errw := run(strings.Fields(command)...); code != clierr.ExitDone || strings.Join(asked, " ") != want {
 			t.Errorf("%s: exit %d after %q: %s", command, code, asked, errw)

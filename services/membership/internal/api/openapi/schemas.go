@@ -88,6 +88,7 @@ var schemaDescriptions = map[string]string{
 	"ChangePreview":   "What one change of a list would do.",
 	"UserEffect":      "What one change would do to one user.",
 	"UserOutcome":     "What a whole list of changes would do to one user.",
+	"MeAnswer":        "A response that contains the caller's own user, and the newest revision of the access records.",
 	"MembershipDiff":  "The change of a user's membership in one room.",
 	"MembershipTerms": "The access that a membership gives.",
 	"Consequences":    "The side effects of a change on one user's permissions and credentials.",
