@@ -1,6 +1,7 @@
 package api
 
 import (
+	"encoding/base64"
 	"fmt"
 	"net/http"
 	"slices"
@@ -25,15 +26,18 @@ func newListWorld(t *testing.T, bin string) *listWorld {
 		world:  newWorld(t, cluster.Options{Bin: bin, Accounts: []string{"shop", "bank"}}),
 		tokens: map[string]string{},
 	}
+	w.WriteAdminSeed(w.Admin)
 	w.viewer, w.limited = w.AddUser("viewer"), w.AddUser("limited")
 	w.AddUser("bank-suspended")
 	w.MustRun(t, "account", "grant", "shop", "viewer", "--read-only")
-	w.MustRun(t, "account", "grant", "shop", "limited", "--publish", "orders.new")
+	w.MustRun(t, "account", "grant", "shop", "limited", "--allow-publish", "orders.new", "--deny-subscribe", ">")
 	w.MustRun(t, "account", "grant", "bank", "bank-suspended")
 	w.MustRun(t, "user", "suspend", "bank-suspended", "--yes")
 
 	admin := w.SDK(t, w.Admin)
-	_, err := admin.SetIssuer(t.Context(), "k8s", bus.IssuerSettings{URL: "https://127.0.0.1:1"}, false)
+	signer := team.NewPerson(t, "issuer").Key() // with its keys given, the nodes never contact the issuer
+	keys := fmt.Sprintf(`{"keys":[{"kty":"OKP","crv":"Ed25519","kid":"1","x":%q}]}`, base64.RawURLEncoding.EncodeToString(signer[:]))
+	_, err := admin.SetIssuer(t.Context(), "k8s", bus.IssuerSettings{URL: "https://k8s.example.org", Keys: keys}, false)
 	team.NoError(t, err)
 	for user, accounts := range map[string][]bus.AppAccount{"mailer": {"shop"}, "shared": {"shop", "bank", ""}, "bank-teller": {"bank"}} {
 		w.AddUser(user)

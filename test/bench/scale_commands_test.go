@@ -31,7 +31,7 @@ var adminCommands = []string{
 	"user show u0001<TAB>", "account show s<TAB>", "token revoke ab<TAB>",
 	"audit list", "audit list --limit 20", "audit list --user " + shopUser, "audit list --account shop", "audit verify",
 	"access export > all.yaml", "apply all.yaml --yes",
-	"backup key {n}.key", "--direct backup create --out {n}.backup --recipients-file {n}.key.pub",
+	"backup key --out {n}.key", "--direct backup create --out {n}.backup --recipients-file {n}.key.pub",
 
 	"user add cli-{n} {key}", "account grant shop cli-{n}", "account revoke shop cli-{n} --yes",
 	"user suspend cli-{n} --yes", "user resume cli-{n}", "user revoke cli-{n} --dry-run", "user revoke cli-{n} --yes",

@@ -80,6 +80,7 @@ func newScaleWorld(t testing.TB, bin string, size clusterSize) *scaleWorld {
 		secrets: map[bus.AppAccount]string{}, created: map[string]string{},
 	}
 
+	w.WriteAdminSeed(w.Admin)
 	w.owner = w.AddUser("lead")
 	w.ownerSeed = w.owner.SeedFile(t)
 	w.admin, w.lead = w.SDK(t, w.Admin), w.SDK(t, w.owner)
