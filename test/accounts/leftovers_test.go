@@ -281,3 +281,19 @@ func TestLeftoversOnOneMachine(t *testing.T) {
 	l.run(0, "share list", "orders.>")
 	l.run(0, "local up", "There was nothing to do")
 }
+
+// An operator learns who owns an account when they share something with it, and when they reuse its name.
+func TestOwnersAreNamedToOperators(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	l := startLocal(t)
+	l.run(0, "account add shop")
+	l.run(0, "account add stats")
+	l.run(0, "user add --handle ann --sign-pub "+team.NewPerson(t, "ann").Key().NKey())
+	l.run(0, "account grant stats ann --owner --yes")
+
+	l.run(0, "share add shop stats --subjects orders.>", "the owners of account stats can let anybody use this share: ann")
+	l.run(0, "share remove shop stats --subjects orders.> --yes")
+	l.run(0, "account remove stats --yes")
+	l.run(1, "account add stats", "owners: ann")
+}

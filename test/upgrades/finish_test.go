@@ -17,7 +17,8 @@ import (
 
 // tryLevel13 checks, on upgraded nodes at level 12, that the servers still list the accounts for older services, and that the
 // decision to keep a secret can't be stored. The returned function checks that both have changed once the upgrade is finished.
-func tryLevel13(w team.GrantWorld) (checkFinished func()) {
+// old is the directory with the earlier release.
+func tryLevel13(w team.GrantWorld, old string) (checkFinished func()) {
 	w.T.Helper()
 	leaver := offboardingWorld{w}
 	token := leaver.runAs(w.RegisterViaAPI(w.T, "leaver", bus.Admin), "token create kept --account shop")
@@ -27,6 +28,7 @@ func tryLevel13(w team.GrantWorld) (checkFinished func()) {
 	wantNoNewExports(w)
 	wantRoutes(w, 2) // the linter of rc.8 rejects a route to the node itself
 	checkRestoreSkips := tryRoomRestore(w.World)
+	checkOwnersAudit := tryOwnersAudit(w, old)
 
 	return func() {
 		w.T.Helper()
@@ -52,6 +54,7 @@ func tryLevel13(w team.GrantWorld) (checkFinished func()) {
 			return err
 		})
 		wantEditAudited(w, token)
+		checkOwnersAudit()
 	}
 }
 

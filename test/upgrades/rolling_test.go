@@ -49,7 +49,7 @@ func testRollingUpgrade(t *testing.T, release string) {
 	}
 
 	wantReleaseRestoresNewBackup(team.GrantWorld{World: w, T: t}, old)
-	checkFinished := tryLevel13(team.GrantWorld{World: w, T: t})
+	checkFinished := tryLevel13(team.GrantWorld{World: w, T: t}, old)
 	checkOwners := tryOwners(team.GrantWorld{World: w, T: t}, old)
 	mustRun(w, "cluster", "rollout", "finish", "--yes")
 	wantLevel(t, w, stream.NewestLevel)
