@@ -1,6 +1,6 @@
 package controls
 
-// ownerRecordControls has the controls for what the audit log and restores do about the owners of accounts.
+// ownerRecordControls has the controls for what the audit log and restores do about the owners of accounts, and for their model.
 var ownerRecordControls = []Control{
 	{
 		"owner-audit-by-field", "an owner reads the audit entries that merely mention their account",
@@ -36,5 +36,10 @@ var ownerRecordControls = []Control{
 		"home-user-restored-into-room", "a restore puts a service whose tokens an account's owners make into a room",
 		[]Edit{{"internal/control/rescue/restore.go", "case live.hasHome(user):", "case false && live.hasHome(user):"}},
 		[]Test{{Dir: "internal/control/rescue", Name: "TestRestoreAddsNoHomeUserToARoom"}},
+	},
+	{
+		"owner-model-notices-laundering", "an owner takes control of an admin's grant by restricting it",
+		[]Edit{{"internal/control/change/owner_rules.go", "SetDelegated(updated, account, isControlled)", "SetDelegated(updated, account, true)"}},
+		[]Test{{Dir: "internal/control/change", Name: "TestOwnerModel", WantMessage: "a delegation differs from the model's"}},
 	},
 }

@@ -60,13 +60,28 @@ func NewMemory(now time.Time) *Memory {
 	return m
 }
 
+// Fork returns an independent copy of the cluster.
+func (m *Memory) Fork() *Memory {
+	fork := NewMemory(m.now)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	fork.Level, fork.table, fork.messages, fork.sequence = m.Level, m.table, maps.Clone(m.messages), m.sequence
+	return fork
+}
+
+// Writes returns how many records have been written.
+func (m *Memory) Writes() uint64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.sequence
+}
+
 // SetTime moves the clock.
 func (m *Memory) SetTime(now time.Time) {
 	m.now = now
-	m.Store.SetStreamHealth(now, []stream.Health{{
-		Stream: stream.Name(stream.Users), Replicas: stream.Replicas,
-		LimitBytes: 1 << 30,
-	}})
+	for _, bucket := range []string{stream.Users, stream.Handles, stream.Invites} {
+		m.Store.SetStreamHealth(now, []stream.Health{{Stream: stream.Name(bucket), Replicas: stream.Replicas, LimitBytes: 1 << 30}})
+	}
 }
 
 // Records returns the records of a bucket, sorted by key.

@@ -60,21 +60,30 @@ func operationNamed(name string) *operation {
 	return &operations[slices.IndexFunc(operations, func(op operation) bool { return op.name == name })]
 }
 
-// exploreSeeds makes one run for each seed: the steps of opening, and then random ones from ops.
-func exploreSeeds(t *testing.T, seeds uint64, ops []operation, opening []step) {
-	first := uint64(1)
-	if os.Getenv("UNIBUS_FULL") != "" {
-		seeds *= 15
-	}
+// chooseSeeds returns the seeds of a model test, of which there are usually count.
+func chooseSeeds(t *testing.T, count uint64) (seeds []uint64) {
 	if text := os.Getenv("UNIBUS_MODEL_SEED"); text != "" {
-		var err error
-		if first, err = strconv.ParseUint(text, 10, 64); err != nil {
+		seed, err := strconv.ParseUint(text, 10, 64)
+		if err != nil {
 			t.Fatalf("UNIBUS_MODEL_SEED: %v", err)
 		}
-		seeds = 1
+		return []uint64{seed}
 	}
+
+	if os.Getenv("UNIBUS_FULL") != "" {
+		count *= 15
+	}
+	for seed := range count {
+		seeds = append(seeds, seed+1)
+	}
+	return seeds
+}
+
+// exploreSeeds makes one run for each seed: the steps of opening, and then random ones from ops.
+func exploreSeeds(t *testing.T, count uint64, ops []operation, opening []step) {
+	seeds := chooseSeeds(t, count)
 	done, refused, reported := map[string]int{}, 0, map[string]bool{}
-	for seed := first; seed < first+seeds; seed++ {
+	for _, seed := range seeds {
 		r := newRun(t)
 		for _, s := range opening {
 			r.runStep(s)
@@ -93,7 +102,7 @@ func exploreSeeds(t *testing.T, seeds uint64, ops []operation, opening []step) {
 	}
 	t.Logf("refused %d steps, and made %v", refused, done)
 	for _, op := range ops {
-		if seeds > 1 && done[op.name] == 0 {
+		if len(seeds) > 1 && done[op.name] == 0 {
 			t.Errorf("%q never happened", op.name)
 		}
 	}
@@ -329,14 +338,25 @@ func (r *run) compareInvites() string {
 
 // shrink leaves out every step that the failure does not need.
 func shrink(t *testing.T, steps []step, failed *run) *run {
+	return shrinkSteps(steps, failed, func(steps []step) (*run, int) {
+		r := newRun(t)
+		for i, s := range steps {
+			if r.runStep(s); r.failure != "" {
+				return r, i + 1
+			}
+		}
+		return r, 0
+	})
+}
+
+// shrinkSteps returns the shortest failed run that it finds by leaving out steps. replay runs steps in a new cluster, and
+// returns how many it took to fail, or 0 if none fails.
+func shrinkSteps[Step, Run any](steps []Step, failed Run, replay func([]Step) (Run, int)) Run {
 	for size := len(steps) / 2; size > 0; size /= 2 {
 		for at := len(steps) - size; at >= 0; at = min(at, len(steps)) - size {
-			fewer, r := slices.Delete(slices.Clone(steps), at, at+size), newRun(t)
-			for i, s := range fewer {
-				if r.runStep(s); r.failure != "" {
-					steps, failed = fewer[:i+1], r
-					break
-				}
+			fewer := slices.Delete(slices.Clone(steps), at, at+size)
+			if r, taken := replay(fewer); taken > 0 {
+				steps, failed = fewer[:taken], r
 			}
 		}
 	}
