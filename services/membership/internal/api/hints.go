@@ -58,10 +58,10 @@ func (c *caller) commandFor(s suggestion) (command, referral string) {
 	case s.isOneOf("user show", "workload list", "acl explain", "issuer list", "audit list") && c.isAdminOrAuditor(),
 		s.isOneOf("user show", "workload list", "acl explain") && isSelf,
 		s.isOneOf("token create", "token rotate", "token revoke") && isSelf && !isForLeaf,
-		s.isOneOf("issuer list") && standing == owner,
+		s.isOneOf("issuer list", "workload test") && standing == owner,
 		s.isOpenToOwners() && standing == owner:
 		return s.command, ""
-	case s.isOneOf("user show", "workload list") && standing >= viewer, s.isOneOf("workload test") && standing == owner:
+	case s.isOneOf("user show", "workload list") && standing >= viewer:
 		return inAccount, ""
 	case s.isOneOf("token rotate") && isOtherPerson:
 		return "", "Ask " + string(s.user.Handle) + " to rotate the token."
