@@ -42,4 +42,9 @@ var ownerRecordControls = []Control{
 		[]Edit{{"internal/control/change/owner_rules.go", "SetDelegated(updated, account, isControlled)", "SetDelegated(updated, account, true)"}},
 		[]Test{{Dir: "internal/control/change", Name: "TestOwnerModel", WantMessage: "a delegation differs from the model's"}},
 	},
+	{
+		"audit-invented-accounts", "a member floods the audit log by naming a new account in each rejected request",
+		[]Edit{{"internal/control/audit/fold.go", "if isVisibleToOwners(e, e.Account) {", "if true {"}},
+		[]Test{{Dir: "internal/control/audit", Name: "TestInventedAccountsDoNotEvadeTheQuota", WantMessage: "want one summary"}},
+	},
 }

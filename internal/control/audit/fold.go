@@ -113,14 +113,22 @@ func (w *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 		return false
 	}
 
-	// An actor's entries over the quota share one counter for each account.
-	overQuota := w.counterLocked(repeatKey{actor: key.actor, account: key.account}, now)
+	overQuota := w.counterLocked(overQuotaKey(key.actor, e), now)
 	if overQuota == nil {
 		return false // there are too many counters, so write the entry
 	}
 	overQuota.lastEntry = e
 	overQuota.suppressed++
 	return true
+}
+
+// overQuotaKey returns the key that counts e if actor is over their quota. All of an actor's entries share one, except those
+// that an account's owners may read. A rejected request can name any account, and would get a summary for each.
+func overQuotaKey(actor string, e bus.AuditEntry) repeatKey {
+	if isVisibleToOwners(e, e.Account) {
+		return repeatKey{actor: actor, account: e.Account}
+	}
+	return repeatKey{actor: actor}
 }
 
 // repeatKeyOf returns the key that e shares with equal entries, and whether the limit on repeats applies to e.

@@ -142,3 +142,17 @@ func TestSummariesStayWithinOneAccount(t *testing.T) {
 		}
 	}
 }
+
+func TestInventedAccountsDoNotEvadeTheQuota(t *testing.T) {
+	w := newIdleWriter()
+	w.bucketLocked("UBOB", w.now).tokens = 0
+	for i := range 100 {
+		account := bus.AppAccount(fmt.Sprint("invented", i))
+		w.RecordAsync(bus.AuditEntry{Kind: bus.AuditOutcome, Action: TokenCreate, Actor: "UBOB", Account: account, Result: "refused"})
+	}
+	w.flushAllCounters()
+
+	if len(w.queue) != 1 {
+		t.Errorf("a user without quota wrote %d entries, want one summary", len(w.queue))
+	}
+}
