@@ -59,4 +59,9 @@ var ownerAPIControls = []Control{
 		[]Edit{{apiDir + "/users.go", "c.standingIn(detail.Home) == outsider", "false"}},
 		[]Test{{Dir: "test/api", Name: "TestAccountBoundary/member", WantMessage: `reveals "zebra"`}},
 	},
+	{
+		"owner-api-account-names", "a member learns the names of other teams' accounts by filtering their own connections",
+		[]Edit{{"internal/control/admin/owners.go", "return !isUser || caller.Role.MayInspect() ||", "return true || !isUser || caller.Role.MayInspect() ||"}},
+		[]Test{{Dir: "internal/control/admin", Name: "TestMembersLearnOnlyOfTheirOwnAccounts", WantMessage: "of another: true"}},
+	},
 }

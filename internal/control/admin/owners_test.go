@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/record"
 )
 
 func TestOwnersGetOnlyHintsThatTheyCanFollow(t *testing.T) {
@@ -28,5 +30,25 @@ func TestOwnersGetOnlyHintsThatTheyCanFollow(t *testing.T) {
 		if got := hintForOwner(c.hint, c.account); got != c.want {
 			t.Errorf("%q becomes %q, want %q", c.hint, got, c.want)
 		}
+	}
+}
+
+func TestMembersLearnOnlyOfTheirOwnAccounts(t *testing.T) {
+	records := accesstest.New(t)
+	for i, role := range []bus.Role{bus.Member, bus.Auditor, bus.Admin} {
+		u := accesstest.User(accesstest.Key(t), bus.Handle("the-"+role))
+		u.Role = role
+		u = u.WithAccountGrants([]record.AccountGrant{{Account: "shop", AccountRights: bus.OwnerRights()}})
+		records.Put(uint64(i+1), u.Key.Hex(), accesstest.Encode(t, u))
+
+		l := &Live{caller: Caller{Key: u.Key}}
+		knowsOwn, knowsOther := l.mayKnowOfAccount(records.State(), "shop"), l.mayKnowOfAccount(records.State(), "bank")
+		if !knowsOwn || knowsOther != (role != bus.Member) {
+			t.Errorf("the %s may know of their own account: %t, and of another: %t", role, knowsOwn, knowsOther)
+		}
+	}
+
+	if operator := new(Live); !operator.mayKnowOfAccount(records.State(), "bank") {
+		t.Error("an operator may not know of an account")
 	}
 }

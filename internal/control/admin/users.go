@@ -177,7 +177,8 @@ func (l *Live) RotateUser(ctx context.Context, user string, to bus.UserKey) (bus
 func (l *Live) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.ConnectionList, error) {
 	list, err := l.Store.Connections(ctx, q)
 	// An empty list for a misspelt account would look like proof that it has no connections.
-	if isConfirmedEmpty := err == nil && len(list.Connections)+len(list.Missing) == 0; isConfirmedEmpty && q.Account != "" {
+	isConfirmedEmpty := err == nil && len(list.Connections)+len(list.Missing) == 0
+	if isConfirmedEmpty && q.Account != "" && l.mayKnowOfAccount(l.View.State(), q.Account) {
 		return list, l.checkAccountExists(ctx, q.Account)
 	}
 	return list, err
