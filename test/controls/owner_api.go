@@ -64,4 +64,9 @@ var ownerAPIControls = []Control{
 		[]Edit{{"internal/control/admin/owners.go", "return !isUser || caller.Role.MayInspect() ||", "return true || !isUser || caller.Role.MayInspect() ||"}},
 		[]Test{{Dir: "internal/control/admin", Name: "TestMembersLearnOnlyOfTheirOwnAccounts", WantMessage: "of another: true"}},
 	},
+	{
+		"owner-api-home-lookup", "a home user learns outsiders' usernames by filtering their account's lists",
+		[]Edit{{apiDir + "/login_lists.go", `if c.home() != "" {`, "if false {"}},
+		[]Test{{Dir: apiDir, Name: "TestHomeUserCannotLookUpOutsidersInLists", WantMessage: "filtering by lea"}},
+	},
 }

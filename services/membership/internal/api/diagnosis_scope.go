@@ -55,9 +55,13 @@ func (c *caller) findTeammate(name apibody.UserName, account bus.AppAccount) (re
 	case err == nil && (u.Key == c.key || len(c.accountsSharedWith(u, account)) > 0):
 		return u, nil
 	case account != "":
-		return record.User{}, bus.E(bus.NotFound, "no user %s in account %s", name, account).WithHint("unibusctl account show %s", account)
+		return record.User{}, notInAccountError(name, account)
 	}
 	return record.User{}, bus.E(bus.NotFound, "no user %s in the accounts where you have full or read-only access", name)
+}
+
+func notInAccountError(name apibody.UserName, account bus.AppAccount) error {
+	return bus.E(bus.NotFound, "no user %s in account %s", name, account).WithHint("unibusctl account show %s", account)
 }
 
 // checkUserFilter returns an error if a list is filtered by a user whom the caller may not inspect.

@@ -49,6 +49,9 @@ func (q *loginsQuery) user(c *caller) (string, error) {
 	if u, _, err := c.state.Find(string(q.User)); err == nil && slices.Contains(access.AccountsNamedBy(u), q.Account) {
 		return u.Key.NKey(), nil
 	}
+	if c.home() != "" { // they can't look up other users, so the error must not show who exists
+		return "", notInAccountError(q.User, q.Account)
+	}
 	u, err := c.findUser(q.User, "")
 	return u.Key.NKey(), err
 }
