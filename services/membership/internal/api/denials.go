@@ -5,6 +5,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/audit"
+	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/services/membership/internal/api/throttle"
 )
 
@@ -29,13 +30,19 @@ func (a *denialAuditor) recordDenial(c *caller, act action, affected target, cod
 		return
 	}
 
+	a.writer.RecordAsync(a.newEntry(c, act, affected, code, detail))
+}
+
+func (a *denialAuditor) newEntry(c *caller, act action, affected target, code bus.Code, detail string) bus.AuditEntry {
 	entry := bus.AuditEntry{
 		At: a.now().UTC().Truncate(time.Millisecond), Kind: bus.AuditDenial, Result: "refused", Action: string(act),
-		Actor: c.key.NKey(), Account: affected.account,
-		Room: affected.room, From: c.remoteAddr, Request: c.requestID, Code: code, Detail: detail,
+		Actor: c.key.NKey(), Room: affected.room, From: c.remoteAddr, Request: c.requestID, Code: code, Detail: detail,
 	}
 	if affected.user != (bus.UserKey{}) {
 		entry.User = affected.user.NKey()
 	}
-	a.writer.RecordAsync(entry)
+	if c.state.Level >= stream.Level13 { // earlier releases expect an account only in entries about streams
+		entry.Account = affected.account
+	}
+	return entry
 }
