@@ -19,13 +19,13 @@ type Grant struct {
 	Temporary    bool `json:"temporary,omitempty" doc:"Set to true to apply rights and max_connections only until expires_at. If they exceed the user's existing grant, that grant applies again afterwards."`
 	FollowGroups bool `json:"follow_groups,omitempty" doc:"For a single sign-on user, removes any grant, restriction or revocation set for them individually, so that only their groups decide their access. Don't combine it with other fields."`
 
-	Delegate bool `json:"delegate,omitempty" doc:"Set to true to let the account's owners control this grant. Only an admin can set this. An admin's change without it takes the grant back, unless the account is the user's home."`
+	Delegate bool `json:"delegate,omitempty" doc:"Set to true to let the account's owners control this grant. Only an admin can set this. An admin's change without it takes the grant back."`
 }
 
 // CreateService is the body of the routes that create or preview a service of an application account.
 type CreateService struct {
 	Rights         *bus.AccountRights `json:"rights,omitempty" doc:"The service's permissions. If omitted, it gets full access, but only if the request sets no limit or expiry."`
-	ExpiresAt      *time.Time         `json:"expires_at,omitempty" doc:"When the service's access expires. If omitted, it lasts as long as the caller may grant it."`
+	ExpiresAt      *time.Time         `json:"expires_at,omitempty" doc:"When the service's access expires. If omitted, it doesn't expire, so a caller whose own access or ownership expires must set it."`
 	MaxConnections *int               `json:"max_connections,omitempty" minimum:"0" maximum:"1000000" doc:"The most connections that the service may open, or 0 for no limit."`
 }
 
