@@ -329,7 +329,7 @@ func (s *ownerSuite) checkAccountAudit(t *testing.T) {
 	c := inFront(t, s.lead)
 	c.visit("accounts/shop//audit", "ann revoked the access of shop-carol")
 	for _, entry := range []string{
-		"ann created an invite", "ann withdrew an invite", "ann granted dan", "ann created the service shop-mailer",
+		"ann created an invite", "ann withdrew an invite", "ann granted dan", "ann registered shop-mailer",
 		"ann rotated a login token of shop-mailer", "ann closed connections of shop-mailer", "bob asked to delete the stream shop/OLD",
 	} {
 		c.see(entry)

@@ -18,6 +18,9 @@ import { owns } from "./standing.js";
  *   last_used: string | null, ended?: string, ends_at?: string, leaf_node?: boolean, successor?: string}} Token
  */
 
+/** The users for whom a token may be created. It is kept here, because a button that put has kept was made with older ones. @type {Access[]} */
+let holders = [];
+
 /** @param {Token} t @param {string} [creator] the username of whoever created it for its user */
 const tokenName = (t, creator) => [
   t.name ? foreign(t.name) : soft("–"), " ",
@@ -36,7 +39,7 @@ export function showTokens({ tokens, grants }, account, top) {
   const mayRevoke = t => top.admin || t.nkey === top.nkey || (owns(top, account) && !t.leaf_node);
   /** Not even an admin may see the token of another person. @param {Token} t */
   const isOthersPersonal = t => t.nkey !== top.nkey && grantOf.has(t.nkey) && !grantOf.get(t.nkey)?.machine;
-  const holders = grants.filter(g => !hasEnded(g) && mayCreateFor(g));
+  holders = grants.filter(g => !hasEnded(g) && mayCreateFor(g));
 
   /** @type {Column<Token>[]} */
   const columns = [
@@ -54,7 +57,7 @@ export function showTokens({ tokens, grants }, account, top) {
   if (tokens.some(mayRevoke)) columns.push({ title: "", class: "acts", cell: t => mayRevoke(t) && !t.ended && actions(t) });
   showList({
     id: "tokens", title: "Login tokens", rows: tokens, columns, words: t => `${t.handle} ${t.name ?? ""} ${t.id} ${t.ended ?? ""}`,
-    beside: account !== "" && holders.length > 0 && button("new-token", "Create a token", () => createToken(account, holders, top)),
+    beside: account !== "" && holders.length > 0 && button("new-token", "Create a token", () => createToken(account, top)),
     empty: account ? "A login token lets a NATS application connect without an nkey." : "None of their own. A token that they created for an application is listed on that application's page.",
   });
 }
@@ -71,19 +74,19 @@ const revealToken = (form, out, made, ...more) => reveal(form, out,
   remark(describeEnd(made)),
   made.inbox_prefix && el("div", { id: "token-inbox" }, el("p", {}, "Also set this inbox prefix in the client, or its requests time out."), cmd(made.inbox_prefix)), more);
 
-/** Returns the field that chooses whom a token is for. @param {Access[]} holders @param {Top} top */
-function holderField(holders, top) {
+/** Returns the field that chooses whom a token is for. @param {Top} top */
+function holderField(top) {
   const names = holders.filter(g => g.machine || g.nkey === top.nkey).map(g => g.handle);
   // An older node doesn't say which users are machines, so an admin can enter any name.
   if (top.admin) return field("User", suggest(el("input", { name: "user", value: top.me, required: true, autocomplete: "off" }), Promise.resolve(names)));
   return names.length > 1 && field("User", el("select", { name: "user" }, names.map(name => el("option", { value: name, selected: name === top.me }, name))));
 }
 
-/** @param {string} account @param {Access[]} holders those for whom the user may create one @param {Top} top */
-function createToken(account, holders, top) {
+/** @param {string} account @param {Top} top */
+function createToken(account, top) {
   ask({
     title: "Create a login token for " + account, yes: "Create token", text: top.admin ? "You can create a token for yourself, or for a machine user with access." : undefined,
-    fields: [holderField(holders, top), field("Name, to tell what it is for", el("input", { name: "name", autocomplete: "off" })),
+    fields: [holderField(top), field("Name, to tell what it is for", el("input", { name: "name", autocomplete: "off" })),
       lifetimeField("Expires")],
     act: async (form, out) => {
       const made = await act("token", { account, user: valueOf(form, "user") || top.nkey, text: valueOf(form, "name"), ...lifetime(valueOf(form, "hours")) });
