@@ -92,7 +92,9 @@ func (s *ownerSuite) checkAppointing(t *testing.T) {
 	c.fillDialog("user", "ann", "mode", "owner", "hours", "0")
 	c.see("an owner can give anyone access to the account")
 	s.checkLook(t, page, "appoint-owner", 800)
-	c.confirm()
+	c.click("dialog[open] .main")
+	c.see("Added to the grant: owner.")
+	c.finishDialog()
 	c.wantTexts("#grants tbody th", "ann owner", "bob")
 }
 

@@ -18,7 +18,7 @@ export function showAudit({ events, cut }, account) {
   showList({
     id: "audit", title: "Audit log", rows: events, words: e => `${e.words.join("")} ${e.why}`,
     beside: el("span", { class: "soft" }, "since you became an owner"), empty: "Nothing has been recorded yet.",
-    below: cut && [el("p", { class: "soft" }, "These are only the newest entries. For older ones, run:"), cmd(`unibusctl audit list --account ${account}`)],
+    below: cut && [el("p", { class: "soft" }, "These are only the newest entries. For older ones, run:"), cmd(`unibusctl audit list --account ${account} --since 90d`)],
     columns: [
       { title: "Time", sort: e => Date.parse(e.at), cell: e => exactTime(e.at) },
       { title: "What happened", class: "text fill", cell: describe },
