@@ -113,7 +113,7 @@ export function editPermissions(grant, top, onSaved) {
   const parts = el("div", { class: "permissions" },
     top.admin && grant.granted_by === "sso" && remark("this access comes from a single sign-on group. If you allow more than the group does, the user keeps the access after leaving the group.", true),
     fields.element, expiry.element, remark(temporaryAccessHint), delegation.element, preview.element,
-    remark(`If you change anything, the user's connections to ${account} are closed, and get the new permissions when they reconnect. Their tokens stay valid.`));
+    remark(`If you change anything, the user's connections to ${account} are closed, and get the new permissions when they reconnect. Their tokens stay valid as long as they have access.`));
   ask({
     title: `Change the permissions of ${handle} in ${account}`, yes: "Save", fields: [parts],
     act: async (_, out) => {

@@ -49,7 +49,7 @@ export function showPeriods(periods) {
 
 /** @param {Comparison} comparison */
 export const showComparison = ({ before, after, changes_later_from: laterFrom, ends_earlier_at: end, warnings }) => [
-  end && pinnedWarning(`all of this access ends ${when(end)}, and the current access doesn't return afterwards.` +
+  end && pinnedWarning(`all of this access lasts only until ${when(end)}, and the current access doesn't return afterwards.` +
     (after[0].described ? " Their login tokens and workload logins for the account then end permanently." : "")),
   warnings.map(pinnedWarning),
   laterFrom && pinnedWarning(`this also changes the permissions that apply after the current ones expire (${when(laterFrom)}).`),
