@@ -53,6 +53,9 @@ func (w leadWorld) testOwnerPreviews() {
 	w.want(w.ann, 0, "invite create shop-erin --account shop --dry-run", "create an invite")
 	var created struct{ Invite bus.InviteInfo }
 	decode(w.t, w.want(w.ann, 0, "invite create shop-erin --account shop --json"), &created)
+	w.want(w.ann, 0, "invite list --account shop", created.Invite.ID)
+	w.want(w.Admin, 0, "invite list --account shop", created.Invite.ID)
+	w.want(w.Admin, 0, "invite list --account billing", "!"+created.Invite.ID)
 	w.want(w.ann, 0, "invite show "+created.Invite.ID, "shop-erin", "ann")
 	w.want(w.ann, 0, "invite withdraw --yes "+created.Invite.ID)
 	w.wantNoDeniedRequests("ann")

@@ -31,6 +31,21 @@ func listInvites(ctx context.Context, b cmdutil.Backend, c caller) ([]bus.Invite
 	return invites, nil
 }
 
+// listInvitesTo is like listInvites, but if account isn't empty, it returns only the invites that give access to it.
+func listInvitesTo(ctx context.Context, b cmdutil.Backend, c caller, account bus.AppAccount) ([]bus.InviteInfo, error) {
+	switch {
+	case account == "":
+		return listInvites(ctx, b, c)
+	case c.seesOnlyOwnAccounts():
+		return b.AccountInvites(ctx, account)
+	}
+
+	invites, err := b.Invites(ctx)
+	return slices.DeleteFunc(invites, func(invite bus.InviteInfo) bool {
+		return !slices.ContainsFunc(invite.Accounts, func(granted bus.AccountAccess) bool { return granted.Account == account })
+	}), err
+}
+
 // explainRejectedInvite returns the error for an invite whose creation has failed with cause. An owner who has asked for an
 // invite that only admins can create learns which command they can run instead.
 func explainRejectedInvite(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, invite bus.NewInvite, cause error) error {
