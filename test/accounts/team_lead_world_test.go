@@ -83,7 +83,8 @@ func (w leadWorld) wantNoDeniedRequests(users ...string) {
 		var out struct{ Records []bus.AuditRecord }
 		decode(w.t, w.admin("audit", "list", "--json", "--kind", "denial", "--actor", user), &out)
 		for _, r := range out.Records {
-			if r.Action != "connect" {
+			isStatusProbe := r.Detail == "getCluster" // "status" asks for the admins' report, and does without it
+			if r.Action != "connect" && !isStatusProbe {
 				w.t.Errorf("a request of %s was denied: %s: %s", user, r.Action, r.Detail)
 			}
 		}
