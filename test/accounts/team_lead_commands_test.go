@@ -145,6 +145,7 @@ func (w leadWorld) testRelease() {
 	var shown struct{ User bus.UserDetail }
 	decode(w.t, w.admin("user", "show", "shop-gus", "--json"), &shown)
 
+	w.want(w.ann, 0, "conn problems --account shop", "!unibusctl join")
 	w.want(w.Admin, 1, "account grant billing shop-gus")
 	w.want(w.Admin, 2, "user set shop-gus --no-home", "needs the public key")
 	w.want(w.Admin, 0, "user set "+shown.User.NKey+" --no-home", "shop-gus was invited by ann")

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/nats-io/nats.go"
+
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/sig"
@@ -13,8 +15,8 @@ import (
 
 // connectOnce makes a trial connection with the profile's settings, so that the profile learns all node addresses and a
 // way to connect that works. It returns the server's name, and the URLs for standard NATS clients, which are set even
-// on error.
-func (s *Session) connectOnce(ctx context.Context, id sig.Signer) (server, urls string, err error) {
+// on error. defaultAccount is the user's, or empty.
+func (s *Session) connectOnce(ctx context.Context, id sig.Signer, defaultAccount bus.AppAccount) (server, urls string, err error) {
 	api, err := client.New(client.Config{URLs: s.Profile.APIURLs, CAFile: s.Profile.CA, Identity: id, Profile: s.Profile, Now: s.Now})
 	if err != nil {
 		return "", s.NATSURL, err
@@ -26,9 +28,18 @@ func (s *Session) connectOnce(ctx context.Context, id sig.Signer) (server, urls 
 	}
 
 	urls = strings.Join(s.Profile.NATSURLs, ",")
-	conn, err := client.Dial(ctx, client.DialConfig{
-		URLs: s.Profile.NATSURLs, CAFile: s.Profile.CA, Identity: id, Name: "unibusctl join", API: api, Once: true,
-	})
+	cfg := client.DialConfig{URLs: s.Profile.NATSURLs, CAFile: s.Profile.CA, Identity: id, Name: "unibusctl join", API: api, Once: true}
+
+	// Dial subscribes to the user's notices about rooms. In a default account, that can be a permission violation, which the
+	// account's team would see. So use Dial there only if a plain connection fails, because it can fall back on WebSocket.
+	if defaultAccount != "" {
+		if nc, err := client.ConnectAccount(cfg, defaultAccount, nats.NoReconnect()); err == nil {
+			defer nc.Close()
+			return nc.ConnectedServerName(), urls, nil
+		}
+	}
+
+	conn, err := client.Dial(ctx, cfg)
 	if err != nil {
 		return "", urls, err
 	}

@@ -434,7 +434,7 @@ func (s *Session) finishRegistration(ctx context.Context, api *client.Client, r 
 // CLI. It records the server and the contexts in r, and returns an error if the connection failed.
 func (s *Session) Connect(ctx context.Context, id sig.Signer, r *Result) (err error) {
 	// The contexts are written even if the connection fails, so connectErr is handled afterwards.
-	server, urls, connectErr := s.connectOnce(ctx, id)
+	server, urls, connectErr := s.connectOnce(ctx, id, r.User.DefaultAccount)
 
 	// Build the user's normal context.
 	natsContext := NATSContext{URL: urls, NKey: r.Identity, CA: r.CA}
