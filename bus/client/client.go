@@ -171,7 +171,8 @@ func (c *Client) send(ctx context.Context, r apiconn.Request) (*apiconn.Response
 }
 
 // readsCollection reports whether r reads a top-level path, such as /v1/users. Those aren't batched: their responses are
-// large, and each page of one list would wait for the pages of the others.
+// large, and each page of one list would wait for the pages of the others. A node of the previous release also ignores
+// the client's features inside a batch, and would mask the permissions in a list of grants.
 func readsCollection(r apiconn.Request) bool {
 	path, _, _ := strings.Cut(r.Path, "?")
 	return r.Method == http.MethodGet && strings.Count(path, "/") == 2

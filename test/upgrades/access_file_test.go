@@ -133,7 +133,7 @@ func TestUserSetupWithOlderNodes(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	w := team.Start(t, cluster.Options{Bin: cluster.Released(t, cluster.Release12b), Accounts: []string{"shop"}, Long: true})
-	api := w.SDK(t, w.Admin)
+	api, reader := w.SDK(t, w.Admin), w.SDK(t, w.Admin) // in a batch, that release would mask the permissions
 	api.EnableBatching()
 
 	// Concurrent requests share a batch, as those of apply do.
@@ -143,7 +143,7 @@ func TestUserSetupWithOlderNodes(t *testing.T) {
 		adding.Go(func() {
 			grant := bus.InitialGrant{Account: "shop", Change: record.GrantExactly(bus.ReadOnlyRights())}
 			_, addErr := api.AddUserWith(t.Context(), key, name, bus.Member, bus.UserSetup{Machine: true, DisableKey: true, Grants: []bus.InitialGrant{grant}})
-			u, err := api.User(t.Context(), string(name))
+			u, err := reader.User(t.Context(), string(name))
 			if addErr != nil || err != nil || !u.Machine || !u.KeyDisabled || len(u.Grants) != 1 || !u.Grants[0].IsReadOnly() {
 				t.Errorf("%s is %+v: %v, %v", name, u, addErr, err)
 			}
