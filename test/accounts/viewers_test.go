@@ -124,7 +124,7 @@ func (w viewerWorld) testRejectedService() {
 
 	w.wantHidden(w.rival, nil, "invoicer", id)
 	for _, line := range []string{"conn list --account shop", "conn problems --account shop", "conn list --account missing"} {
-		w.wantRefusal(w.rival, "you may only see", strings.Fields(line)...)
+		w.wantRefusal(w.rival, "with full or read-only access", strings.Fields(line)...)
 	}
 	for _, path := range []string{"/v1/users/%s/diagnosis", "/v1/connection-events?user=%s", "/v1/connections?user=%s"} {
 		for _, user := range []string{"invoicer", "nobody"} {
@@ -177,7 +177,7 @@ func (w viewerWorld) testOwnEvents() {
 	for _, line := range []string{"conn problems", "conn problems guest", "conn problems guest --account shop"} {
 		w.waitForText(guest, line, "the login token has ended", "unibusctl token create")
 	}
-	w.wantRefusal(guest, "you may only see", "conn", "problems", "--account", "shop")
+	w.wantRefusal(guest, "with full or read-only access", "conn", "problems", "--account", "shop")
 	w.wantHidden(guest, []string{"guest"}, "invoicer", "shared")
 }
 
