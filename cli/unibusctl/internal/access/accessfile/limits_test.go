@@ -5,6 +5,8 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+
+	"unibus.internal/bus"
 )
 
 // repeatNumbered joins n copies of format, in which %[1]d stands for the number of the copy.
@@ -64,4 +66,14 @@ func TestManyUsersTakeLinearMemory(t *testing.T) {
 	if small, large := parseUsers(5_000), parseUsers(50_000); large > 12*small || large > 400 {
 		t.Errorf("5,000 users allocate %d MiB, and 50,000 allocate %d MiB", small, large)
 	}
+}
+
+func FuzzParseAccessFile(f *testing.F) {
+	f.Add("version: 3\nusers: {ann: &a {role: admin}, bob: {<<: *a, machine: true}}\naccounts: {shop: {users: {ann: owner, bob: full}}}\n")
+	f.Add("version: 3\nrooms:\n  ops:\n    durable: true\n    members: {ann: owner}\n")
+	f.Fuzz(func(t *testing.T, text string) {
+		if _, err := Parse(strings.NewReader(text)); err != nil && bus.CodeOf(err) != bus.Invalid {
+			t.Errorf("the error has the code %q: %v", bus.CodeOf(err), err)
+		}
+	})
 }
