@@ -70,7 +70,7 @@ func (w *ownersWorld) testOlderClient(t *testing.T) {
 // Nothing that a temporary owner gives outlasts their ownership, which ends without a request.
 func (w *ownersWorld) testTemporaryOwner(t *testing.T) {
 	p := w.Add(t, "deputy")
-	end := time.Now().Add(20 * time.Second).Truncate(time.Second)
+	end := time.Now().Add(30 * time.Second).Truncate(time.Second)
 	must(t)(w.admin.GrantAccount(t.Context(), "otter", p.Name, bus.GrantChange{Rights: &fullAccess}))
 	must(t)(w.admin.GrantAccount(t.Context(), "otter", p.Name,
 		bus.GrantChange{Rights: new(bus.OwnerRights()), Temporary: true, Expires: true, ExpiresAt: &end}))
@@ -82,10 +82,17 @@ func (w *ownersWorld) testTemporaryOwner(t *testing.T) {
 			t.Errorf("giving %s access beyond the ownership: %v", name, err)
 		}
 	}
-	must(t)(deputy.GrantAccount(t.Context(), "otter", "alice", bus.GrantChange{Rights: &fullAccess, Expires: true, ExpiresAt: &end}))
-	token := w.addService(t, p, "otter", "otter-brief")
+	if _, err := deputy.CreateService(t.Context(), "otter", "otter-brief", bus.GrantChange{}); bus.CodeOf(err) != bus.Forbidden {
+		t.Errorf("creating a service without an expiry: %v", err)
+	}
 
-	cluster.WaitFor(t, time.Minute, "the end of the ownership", func() error {
+	untilEnd := bus.GrantChange{Rights: &fullAccess, Expires: true, ExpiresAt: &end}
+	must(t)(deputy.GrantAccount(t.Context(), "otter", "alice", untilEnd))
+	must(t)(deputy.CreateService(t.Context(), "otter", "otter-brief", untilEnd))
+	token, err := deputy.CreateLoginToken(t.Context(), "otter-brief", bus.NewLoginToken{Account: "otter"})
+	team.NoError(t, err)
+
+	cluster.WaitFor(t, 2*time.Minute, "the end of the ownership", func() error {
 		me, err := deputy.Me(t.Context())
 		if err == nil && (len(me.OwnedAccounts) > 0 || len(me.ViewedAccounts) != 1) {
 			err = fmt.Errorf("the deputy owns %v and views %v", me.OwnedAccounts, me.ViewedAccounts)
