@@ -19,6 +19,8 @@ var deliberateBreaks = []deliberateBreak{
 		`stdout of unibusctl room requests: gone: "ops  cat  writer  Nh  TIME  outage  unibusctl room admit ops cat"`,
 	}},
 	{"Store sequence numbers in 64 bits", nil},
+	{"Split a larger access file", nil},
+	{"before you appoint an account owner", nil},
 	{"`room refuse` with `room deny`", []string{"unibusctl: gone: unibusctl room refuse"}},
 	{"`room hide` with `room delete-message`", []string{"unibusctl: gone: unibusctl room hide"}},
 	{"`room call` with `room pager`", []string{"unibusctl: gone: unibusctl room call"}},
