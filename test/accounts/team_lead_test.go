@@ -70,7 +70,7 @@ func TestTeamLeadRunsTheirAccount(t *testing.T) {
 func (w leadWorld) rotateOwnToken(colleague *team.Newcomer) (secret, id string) {
 	w.t.Helper()
 	run := func(into any, args ...string) {
-		r := w.CLIEnvironment(colleague.Env(team.CurlBrowser), nil, args...)
+		r := team.RetryCommand(func() cluster.Result { return w.CLIEnvironment(colleague.Env(team.CurlBrowser), nil, args...) })
 		decode(w.t, team.MustSucceed(w.t, r), into)
 	}
 
