@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -12,7 +11,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/dialog"
 	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -141,39 +139,12 @@ func shareAddCommand(a *cmdutil.App) *cli.Command {
 		if s.Kind == bus.ShareConsumer {
 			defer a.Infof("%s", describeConsumerUse(s)) // deferred so that it appears after the result
 		}
-		if isNew {
-			defer noteImportersOwners(c.Context, a, cluster, s)
-		}
 		result := map[string]any{"share": s, "added": isNew}
 		if !isNew {
 			return a.PrintResult(result, "shared already: %s", s)
 		}
 		return a.PrintResult(result, "shared %s", s)
 	})
-}
-
-// noteImportersOwners names the owners of the account that imports s, because they decide who can use it.
-func noteImportersOwners(ctx context.Context, a *cmdutil.App, cluster inventoryedit.Cluster, s bus.AppShare) {
-	ctx, cancel := a.WithTimeout(ctx, dialog.ReadTimeout)
-	defer cancel()
-	records, err := cluster.OpenRecords(ctx)
-	if err != nil {
-		a.Infof("Couldn't check whether account %s has owners, who decide who can use this share: %v", s.To, err)
-		return
-	}
-	defer records.Close()
-
-	grants, _ := records.Grants(ctx, bus.GrantQuery{Account: s.To}) // only a query for a user can fail
-	var owners []string
-	for _, g := range grants {
-		if g.Owner {
-			owners = append(owners, string(g.Handle))
-		}
-	}
-	if len(owners) > 0 {
-		slices.Sort(owners)
-		a.Infof("The owners of account %s decide who can use this share: %s.", s.To, strings.Join(owners, ", "))
-	}
 }
 
 // shareRemoveCommand returns `share remove`.
