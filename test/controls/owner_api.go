@@ -36,7 +36,7 @@ var ownerAPIControls = []Control{
 	},
 	{
 		"owner-api-masked", "an older unibusctl takes an owner for a member with full access",
-		[]Edit{{apiDir + "/extended_rights.go", "needsOwnersFeature(r) && !s.knowsOwners", "false"}},
+		[]Edit{{apiDir + "/extended_rights.go", "record.NeedsLevel13(r) && !s.knowsOwners", "false"}},
 		[]Test{{Dir: apiDir, Name: "TestOlderClientSeesOwnerAsExtended", WantMessage: "sees the mode full"}},
 	},
 	{

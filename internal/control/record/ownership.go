@@ -73,7 +73,8 @@ func (u User) IsDelegated(account bus.AppAccount) bool {
 	return slices.ContainsFunc(u.AccountGrants(), func(g AccountGrant) bool { return g.Account == account && g.Delegated })
 }
 
-// NeedsLevel13 reports whether a service of an earlier release would drop or misread a part of r.
+// NeedsLevel13 reports whether a service of an earlier release, or a client without protocol.OwnersFeature, would drop or
+// misread a part of r.
 func NeedsLevel13(r bus.AccountRights) bool { return r.Owner || r.HasSharedConsumerPreset() }
 
 // UsesOwners reports whether u's record has anything that exists only for account owners, or other permissions that need

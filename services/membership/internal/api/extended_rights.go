@@ -34,7 +34,7 @@ func rightsSupportOf(h http.Header) rightsSupport {
 
 // understands reports whether the client knows every permission feature that r uses.
 func (s rightsSupport) understands(r bus.AccountRights) bool {
-	if needsOwnersFeature(r) && !s.knowsOwners {
+	if record.NeedsLevel13(r) && !s.knowsOwners {
 		return false
 	}
 	if !s.knowsRights {
@@ -42,9 +42,6 @@ func (s rightsSupport) understands(r bus.AccountRights) bool {
 	}
 	return s.knowsReadStream || !r.HasReadStreamPreset()
 }
-
-// needsOwnersFeature reports whether only a client with protocol.OwnersFeature can read r.
-func needsOwnersFeature(r bus.AccountRights) bool { return r.Owner || r.HasSharedConsumerPreset() }
 
 // maskUnknownRights returns a copy of response in which every bus.AccountRights that the client doesn't understand has
 // the mode bus.AccountExtended, so that the client can't misread it. The values are found by reflection, so that no
@@ -189,7 +186,7 @@ func clientTooOldError(holder string, current bus.AccountRights) error {
 	if current.HasReadStreamPreset() {
 		features += "," + protocol.ReadStreamFeature
 	}
-	if needsOwnersFeature(current) {
+	if record.NeedsLevel13(current) {
 		features += "," + protocol.OwnersFeature
 	}
 	return bus.E(bus.Conflict, "this client is too old for the grant of %s, and would drop these permissions: %s", holder, current).
