@@ -14,7 +14,7 @@ var accountListControls = []Control{
 	},
 	{
 		"lists-hide-outsiders", "a viewer learns the names of suspended users in other accounts",
-		[]Edit{{"services/membership/internal/api/login_lists.go", "slices.Contains(access.AccountsNamedBy(u), q.Account)", `!slices.Contains(access.AccountsNamedBy(u), "")`}},
+		[]Edit{{"services/membership/internal/api/login_lists.go", "access.HasOrHadGrant(u, q.Account)", `!access.HasOrHadGrant(u, "")`}},
 		[]Test{{Dir: "test/api", Name: "TestAccountLists", WantMessage: "user=bank-suspended"}},
 	},
 }

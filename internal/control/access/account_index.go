@@ -51,6 +51,11 @@ func (t *Table) indexAccounts(e *entry, op indexOp) {
 	}
 }
 
+// HasOrHadGrant reports whether u belongs to an application account, or used to.
+func HasOrHadGrant(u record.User, account bus.AppAccount) bool {
+	return slices.Contains(AccountsNamedBy(u), account)
+}
+
 // AccountsNamedBy returns the application accounts of u's stored grants, login tokens and workload logins, including
 // those that don't work now. They are sorted by name.
 func AccountsNamedBy(u record.User) (accounts []bus.AppAccount) {

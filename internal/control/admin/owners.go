@@ -23,7 +23,7 @@ func (l *Live) isLimitedCaller(state access.State) bool {
 // mayKnowOfAccount reports whether the caller may learn if account exists. A member may only if they have or had access to it.
 func (l *Live) mayKnowOfAccount(state access.State, account bus.AppAccount) bool {
 	caller, _, isUser := state.User(l.caller.Key)
-	return !isUser || caller.Role.MayInspect() || slices.Contains(access.AccountsNamedBy(caller), account)
+	return !isUser || caller.Role.MayInspect() || access.HasOrHadGrant(caller, account)
 }
 
 // findUser resolves a username or key. A user whom an owner may not know of gives the same error as one who doesn't exist.

@@ -5,6 +5,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/apibody"
+	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/record"
 	"unibus.internal/services/membership/internal/accounts/connevents"
 )
@@ -39,7 +40,7 @@ func (c *caller) connectionsTarget(user apibody.UserName, account bus.AppAccount
 // no other account counts.
 func (c *caller) accountsSharedWith(u record.User, only bus.AppAccount) []bus.AppAccount {
 	return slices.DeleteFunc(c.accountsWith(viewer), func(account bus.AppAccount) bool {
-		return (only != "" && account != only) || !connevents.HasOrHadGrant(u, account)
+		return (only != "" && account != only) || !access.HasOrHadGrant(u, account)
 	})
 }
 

@@ -5,8 +5,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/record"
-	"unibus.internal/services/membership/internal/accounts/connevents"
 )
 
 // This file adapts suggested commands, which are written for an admin, to the caller who reads them.
@@ -34,7 +34,7 @@ func (s suggestion) isOpenToOwners() bool {
 	case s.isOneOf("token create", "token rotate"):
 		return isHomeUser && s.user.Kind().IsMachine()
 	case s.isOneOf("account grant"): // owners can't widen or restore what an admin has granted
-		return !connevents.HasOrHadGrant(s.user, s.account) || s.user.IsDelegated(s.account)
+		return !access.HasOrHadGrant(s.user, s.account) || s.user.IsDelegated(s.account)
 	}
 	return s.isOneOf("token revoke")
 }

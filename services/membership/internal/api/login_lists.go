@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"slices"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/apibody"
@@ -46,7 +45,7 @@ func (q *loginsQuery) user(c *caller) (string, error) {
 	}
 
 	// The account's own users are visible even while they are inactive, unlike outsiders.
-	if u, _, err := c.state.Find(string(q.User)); err == nil && slices.Contains(access.AccountsNamedBy(u), q.Account) {
+	if u, _, err := c.state.Find(string(q.User)); err == nil && access.HasOrHadGrant(u, q.Account) {
 		return u.Key.NKey(), nil
 	}
 	if c.home() != "" { // they can't look up other users, so the error must not show who exists

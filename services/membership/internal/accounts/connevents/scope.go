@@ -17,11 +17,6 @@ type Scope struct {
 	Accounts []bus.AppAccount // where the reader has full or read-only access
 }
 
-// HasOrHadGrant reports whether u belongs to an application account, or used to.
-func HasOrHadGrant(u record.User, account bus.AppAccount) bool {
-	return slices.Contains(access.AccountsNamedBy(u), account)
-}
-
 // project returns e as the reader may see it. isVisible is false if they may not see it at all.
 func (s Scope) project(state access.State, e event) (_ event, isVisible bool) {
 	isViewer := slices.Contains(s.Accounts, e.Account)
@@ -39,7 +34,7 @@ func (s Scope) project(state access.State, e event) (_ event, isVisible bool) {
 	// The rest is for a viewer of the account, who must learn nothing about what the user does elsewhere.
 	e.LastLogin = e.lastLoginHere
 	u := userOf(state, e)
-	if !HasOrHadGrant(u, e.Account) {
+	if !access.HasOrHadGrant(u, e.Account) {
 		if e.Unverified { // anybody can claim to be somebody else
 			return event{}, false
 		}
