@@ -6,7 +6,7 @@ const appwatchDir = "services/membership/internal/accounts/appwatch"
 var figuresControls = []Control{
 	{
 		"figures-need-full-rights", "a user who is limited to some subjects learns the names of all streams and consumers",
-		[]Edit{{"services/membership/internal/api/app_figures.go", "(isGranted && grant.MayInspectStreams())", `(isGranted && grant.Mode != "")`}},
+		[]Edit{{"internal/control/access/owners.go", "isGranted && grant.MayInspectStreams()", `isGranted && grant.Mode != ""`}},
 		[]Test{{Dir: "services/membership/internal/api", Name: "TestMaySeeFigures"}},
 	},
 	{

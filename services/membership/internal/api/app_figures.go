@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/control/record"
+	"unibus.internal/internal/control/access"
 	"unibus.internal/services/membership/internal/accounts/appwatch"
 	"unibus.internal/services/membership/internal/api/route"
 	"unibus.internal/services/membership/internal/watch/departed"
@@ -43,19 +43,13 @@ func unquoteName(s string) string {
 	return s
 }
 
-// maySeeStats reports whether a user with this role may see the names and statistics of an account's streams and
-// consumers. A member needs full or read-only access to the account, with which they could ask the servers themselves.
+// statsVisibility returns a predicate that reports whether the caller may see the names and statistics of an account's
+// streams and consumers. A member needs full or read-only access, with which they could ask the servers themselves.
 // Admins and auditors need no grant, so the statistics must never reveal the content of a stream.
-func maySeeStats(role bus.Role, user record.User, account bus.AppAccount, now time.Time) bool {
-	grant, isGranted := user.GrantFor(account, now)
-	return role.MayInspect() || (isGranted && grant.MayInspectStreams())
-}
-
-// statsVisibility returns a predicate that reports whether the caller may see an application account's statistics.
 func (c *caller) statsVisibility() appwatch.Visibility {
-	role := c.principal().role
-	u, _, _ := c.state.Find(c.key.NKey()) // an unknown user has no grant
-	return func(account bus.AppAccount) bool { return maySeeStats(role, u, account, c.state.Now) }
+	return func(account bus.AppAccount) bool {
+		return c.isAdminOrAuditor() || access.Views(c.state, c.key, account)
+	}
 }
 
 func (a *api) listAppStreams(_ context.Context, c *caller, in *appFiguresQuery) (bus.AppStreamList, error) {

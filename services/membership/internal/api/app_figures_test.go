@@ -1,38 +1,39 @@
 package api
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/access/accesstest"
 	"unibus.internal/internal/control/record"
 )
 
 func TestMaySeeFigures(t *testing.T) {
-	now := time.Date(2027, 1, 31, 12, 0, 0, 0, time.UTC)
-	granted := func(account bus.AppAccount, mode bus.AccountMode, expiresAt *time.Time) record.User {
-		access := bus.AccountAccess{Account: account, Mode: mode}
-		return record.User{}.WithAccountGrants([]record.AccountGrant{{AccountAccess: access, ExpiresAt: expiresAt}})
+	ts := newTeams(t)
+	granted := func(account bus.AppAccount, rights bus.AccountRights, expiresAt *time.Time) []record.AccountGrant {
+		return []record.AccountGrant{{Account: account, AccountRights: rights, ExpiresAt: expiresAt}}
 	}
-	for _, tt := range []struct {
-		name string
-		role bus.Role
-		user record.User
-		want bool
+	for i, tt := range []struct {
+		name   string
+		role   bus.Role
+		grants []record.AccountGrant
+		want   bool
 	}{
-		{"an admin", bus.Admin, record.User{}, true},
-		{"an auditor", bus.Auditor, record.User{}, true},
-		{"no grant", bus.Member, record.User{}, false},
-		{"full rights", bus.Member, granted("shop", bus.AccountFull, nil), true},
-		{"full rights that have expired", bus.Member, granted("shop", bus.AccountFull, new(now.Add(-time.Second))), false},
-		{"full rights in another account", bus.Member, granted("ci", bus.AccountFull, nil), false},
-		{"read-only", bus.Member, record.User{}.WithAccountGrants([]record.AccountGrant{
-			{Account: "shop", AccountRights: bus.ReadOnlyRights()},
-		}), true},
-		{"patterns", bus.Member, granted("shop", bus.AccountPatterns, nil), false},
-		{"subscribe only", bus.Member, granted("shop", bus.AccountSubscribeOnly, nil), false},
+		{"an admin", bus.Admin, nil, true},
+		{"an auditor", bus.Auditor, nil, true},
+		{"no grant", bus.Member, nil, false},
+		{"full rights", bus.Member, granted("shop", fullRights, nil), true},
+		{"full rights that have expired", bus.Member, granted("shop", fullRights, new(ts.State().Now.Add(-time.Second))), false},
+		{"full rights in another account", bus.Member, granted("ci", fullRights, nil), false},
+		{"read-only", bus.Member, granted("shop", bus.ReadOnlyRights(), nil), true},
+		{"patterns", bus.Member, granted("shop", bus.AccountRights{Mode: bus.AccountPatterns, Presets: []bus.Preset{"publish:orders.new"}}, nil), false},
+		{"subscribe only", bus.Member, granted("shop", bus.AccountRights{Mode: bus.AccountSubscribeOnly}, nil), false},
 	} {
-		if got := maySeeStats(tt.role, tt.user, "shop", now); got != tt.want {
+		u := accesstest.User(accesstest.Key(t), bus.Handle(fmt.Sprint("user-", i))).WithAccountGrants(tt.grants)
+		u.Role = tt.role
+		if got := ts.put(u).statsVisibility()("shop"); got != tt.want {
 			t.Errorf("%s: %t", tt.name, got)
 		}
 	}
