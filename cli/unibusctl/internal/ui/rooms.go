@@ -404,6 +404,7 @@ func (rm *roomManager) handleDeleted(r *room, seq uint64) {
 		if m.Seq == seq {
 			r.recentBytes -= len(m.Text) + len(m.Exact)
 			r.recent[i].Text = ""
+			r.recent[i].Exact = ""
 			r.recent[i].Alerts = nil
 			r.recent[i].headers = nil
 		}

@@ -47,3 +47,14 @@ func TestExitsWhenNATSAndAPIReject(t *testing.T) {
 		}
 	}
 }
+
+func TestDeletedMessageLeavesNoText(t *testing.T) {
+	manager := newTestServer(t).manager
+	text, exact := displayText("secret\x1b")
+	r := &room{recent: []message{{Seq: 1, Text: text, Exact: exact}}, recentBytes: len(text) + len(exact)}
+
+	manager.handleDeleted(r, 1)
+	if m := r.recent[0]; m.Text != "" || m.Exact != "" || r.recentBytes != 0 {
+		t.Errorf("the cache counts %d bytes, and keeps %+v", r.recentBytes, m)
+	}
+}
