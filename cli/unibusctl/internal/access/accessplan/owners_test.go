@@ -84,6 +84,28 @@ func TestClusterFileSparesWhatOwnersControl(t *testing.T) {
 	checkScreen(t, s.screen(stillListed, Options{Prune: true}), "issuer k8s is not in the file, and stays", "!\n- ", "!revoke", "!default account")
 }
 
+// An owner's revocation must not keep an admin from applying the file, which may have urgent changes.
+func TestClusterFileStaysValidAfterOwnersEndGrant(t *testing.T) {
+	s := newOwnedShop()
+	web := s.user("shop-web")
+	web.Home, web.DefaultAccount = "", ""
+	exported := exportText(t, s.State)
+	checkScreen(t, exported, "workload_logins", "!shop-web: full")
+
+	i := slices.IndexFunc(s.Grants, func(g bus.GrantInfo) bool { return g.Handle == "shop-web" })
+	ended := s.Grants[i]
+	ended.Ended = true
+	s.EndedGrants = append(s.EndedGrants, ended)
+	s.Grants = slices.Delete(s.Grants, i, i+1)
+	s.Workloads = nil
+
+	plan, err := s.plan(exported, Options{Prune: true})
+	if err != nil || len(plan.Steps) > 0 {
+		t.Fatalf("%v, steps %+v", err, plan.Steps)
+	}
+	checkScreen(t, strings.Join(plan.Notes, "\n"), "the grant for account shop has ended")
+}
+
 func TestClusterFileChangesOwnersAndTakesGrantsBack(t *testing.T) {
 	const takesBack = "takes the grant back from the owners of shop"
 	for entries, want := range map[string][]string{

@@ -291,7 +291,8 @@ func (p *planner) canHaveWorkloadLogin(username bus.Handle, label string, accoun
 		p.addProblem("%s needs machine: true, because only machine users can have workload logins", label)
 	case p.hasGrant[grantKey{account, username}]:
 		return true
-	case isGrantInFile: // only a note, so that a file stays valid when an expiry in it passes
+	// Only a note, so that a file stays valid when an expiry in it passes, or when the owners end a grant that it leaves to them.
+	case isGrantInFile, p.Account == "" && p.lastGrant(grantKey{account, username}).Delegated:
 		p.addNote("%s does not work: the grant for account %s has ended", label, account)
 	default:
 		p.addProblem("%s needs a grant: list %s among the users of account %s", label, username, account)
