@@ -22,21 +22,26 @@ func IsKnownToOwner(s State, k bus.UserKey, u record.User) bool {
 func UserAccessIn(s State, u record.User, account bus.AppAccount) bus.UserAccess {
 	all := UserAccess(s, u)
 	return bus.UserAccess{
-		User:      userInfoIn(all.User, account),
+		User:      UserInfoIn(all.User, account),
 		Grants:    slices.DeleteFunc(all.Grants, func(g bus.GrantInfo) bool { return g.Account != account }),
 		Tokens:    slices.DeleteFunc(all.Tokens, func(t bus.LoginTokenInfo) bool { return t.Account != account }),
 		Workloads: slices.DeleteFunc(all.Workloads, func(w bus.WorkloadInfo) bool { return w.Account != account }),
 	}
 }
 
-// userInfoIn returns the identity and status of a user, without their role, quota or other accounts.
-func userInfoIn(u bus.UserInfo, account bus.AppAccount) bus.UserInfo {
+// UserInfoIn returns the identity and status of a user, without their quota or any other accounts than the given ones. It
+// shows everyone as a member.
+func UserInfoIn(u bus.UserInfo, accounts ...bus.AppAccount) bus.UserInfo {
+	// List the fields to keep, so that a new one stays hidden.
 	info := bus.UserInfo{
 		SignPub: u.SignPub, NKey: u.NKey, Handle: u.Handle, Role: bus.Member, Status: u.Status, ExpiresAt: u.ExpiresAt, Expired: u.Expired,
-		CreatedAt: u.CreatedAt, RevokedAt: u.RevokedAt, Machine: u.Machine, KeyDisabled: u.KeyDisabled, Revision: u.Revision,
+		CreatedAt: u.CreatedAt, RevokedAt: u.RevokedAt, Machine: u.Machine, KeyDisabled: u.KeyDisabled,
 	}
-	if u.Home == account {
-		info.Home, info.DefaultAccount = account, account
+	if slices.Contains(accounts, u.Home) {
+		info.Home = u.Home
+	}
+	if slices.Contains(accounts, u.DefaultAccount) {
+		info.DefaultAccount = u.DefaultAccount
 	}
 	return info
 }
@@ -58,7 +63,7 @@ func CredentialsIn(s State, c bus.Credentials, account bus.AppAccount) bus.Crede
 	}
 	for _, u := range c.Keys {
 		if !isOutside(u.Handle) {
-			within.Keys = append(within.Keys, userInfoIn(u, account))
+			within.Keys = append(within.Keys, UserInfoIn(u, account))
 		}
 	}
 	return within

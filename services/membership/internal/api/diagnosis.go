@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/internal/account/connreport"
+	"unibus.internal/internal/control/access"
 	"unibus.internal/services/membership/internal/accounts/connevents"
 	"unibus.internal/services/membership/internal/api/route"
 )
@@ -58,6 +59,7 @@ func (a *api) diagnoseUser(ctx context.Context, c *caller, in *diagnosisQuery) (
 	switch {
 	case !c.isAdminOrAuditor() && u.Key != c.key:
 		limitToAccounts(&diagnosis, c.accountsSharedWith(u, in.Account))
+		diagnosis.User = access.UserInfoIn(diagnosis.User, diagnosis.Accounts...)
 	case in.Account != "":
 		limitToAccounts(&diagnosis, []bus.AppAccount{in.Account})
 	}
@@ -176,7 +178,7 @@ func diagnosisOperations() []operation {
 			Detail: "Returns the user's account access, login tokens and connections, along with recent rejected logins, " +
 				"disconnects and permission violations and how to fix them. Admins, auditors and the user concerned get all " +
 				"of it. Other users only get the accounts in which they have full or read-only access, and in which this " +
-				"user has or had a grant.",
+				"user has or had a grant. For them, the user's role is always given as `member`.",
 			Response: bus.UserDiagnosis{
 				User: exampleUser, Grants: []bus.GrantInfo{}, Tokens: []bus.LoginTokenInfo{}, Connections: []bus.ConnectionInfo{exampleConnection},
 				ConnectionCount: 1, Missing: []string{}, Refusals: []bus.ConnectionEvent{refusal}, Disconnects: []bus.ConnectionEvent{}, KnownSince: at,

@@ -108,7 +108,7 @@ func (c *caller) visibleKeysOf(handle bus.Handle, key bus.UserKey) []bus.UserKey
 	})
 }
 
-// limitToAccounts removes everything from d that doesn't concern one of the accounts.
+// limitToAccounts removes the rows of d that don't concern one of the accounts.
 func limitToAccounts(d *bus.UserDiagnosis, accounts []bus.AppAccount) {
 	isOutside := func(account bus.AppAccount) bool { return !slices.Contains(accounts, account) }
 	d.Accounts = accounts
@@ -116,17 +116,4 @@ func limitToAccounts(d *bus.UserDiagnosis, accounts []bus.AppAccount) {
 	d.Tokens = slices.DeleteFunc(d.Tokens, func(t bus.LoginTokenInfo) bool { return isOutside(t.Account) })
 	d.Workloads = slices.DeleteFunc(d.Workloads, func(w bus.WorkloadInfo) bool { return isOutside(w.Account) })
 	d.Connections = slices.DeleteFunc(d.Connections, func(conn bus.ConnectionInfo) bool { return isOutside(conn.Account) })
-
-	// List the fields to keep, so that a new one stays hidden.
-	u := d.User
-	d.User = bus.UserInfo{
-		SignPub: u.SignPub, NKey: u.NKey, Handle: u.Handle, Role: u.Role, IsAuditor: u.IsAuditor, Status: u.Status, Expired: u.Expired,
-		CreatedAt: u.CreatedAt, ExpiresAt: u.ExpiresAt, RevokedAt: u.RevokedAt, Machine: u.Machine, KeyDisabled: u.KeyDisabled,
-	}
-	if !isOutside(u.Home) {
-		d.User.Home = u.Home
-	}
-	if !isOutside(u.DefaultAccount) {
-		d.User.DefaultAccount = u.DefaultAccount
-	}
 }
