@@ -84,6 +84,14 @@ func TestClusterFileSparesWhatOwnersControl(t *testing.T) {
 	checkScreen(t, s.screen(stillListed, Options{Prune: true}), "issuer k8s is not in the file, and stays", "!\n- ", "!revoke", "!default account")
 }
 
+func TestClusterFileSparesAHomeUserWhomAnAdminHasRestricted(t *testing.T) {
+	s := newOwnedShop()
+	s.Grants[len(s.Grants)-1].Delegated = false
+	if plan, err := s.plan(exportText(t, s.State), Options{Prune: true}); err != nil || len(plan.Steps) > 0 {
+		t.Errorf("%v, steps %+v", err, plan.Steps)
+	}
+}
+
 // An owner's revocation must not keep an admin from applying the file, which may have urgent changes.
 func TestClusterFileStaysValidAfterOwnersEndGrant(t *testing.T) {
 	s := newOwnedShop()

@@ -157,15 +157,15 @@ func (p *planner) pruneGrants() {
 }
 
 // isPrunable reports whether Options.Prune may revoke g. It spares all grants of a user of single sign-on: no export lists
-// them, and a revoke would also overrule the user's groups. Only an account file prunes delegated grants, and it
-// prunes no others.
+// them, and a revoke would also overrule the user's groups. No export lists home users either, even if an admin has taken
+// their grant back. Only an account file prunes delegated grants, and it prunes no others.
 func (p *planner) isPrunable(g bus.GrantInfo) bool {
 	if p.Account != "" {
 		return isManagedByOwners(g)
 	}
 
 	u := p.users[g.Handle]
-	isManagedElsewhere := g.Delegated || u.Kind().UsesSSO() || p.inviteGives(u, g) || isReservedForService(g.Handle)
+	isManagedElsewhere := g.Delegated || u.Kind().HasHome() || u.Kind().UsesSSO() || p.inviteGives(u, g) || isReservedForService(g.Handle)
 	return g.GrantedBy != bus.SSOActor && !isManagedElsewhere
 }
 
