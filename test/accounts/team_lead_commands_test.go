@@ -24,6 +24,7 @@ func TestCommandsForAccountOwners(t *testing.T) {
 		{"mistakes name the flag", leadWorld.testOwnerMistakes},
 		{"appointing and demoting", func(w leadWorld) { w.testAppointing("") }},
 		{"appointing and demoting with --direct", func(w leadWorld) { w.testAppointing("--direct") }},
+		{"a temporary owner adds a service", leadWorld.testTemporaryOwner},
 		{"releasing a colleague", leadWorld.testRelease},
 		{"members are told what is hidden", leadWorld.testHiddenUsers},
 		{"previews show who is using a login", leadWorld.testLoginsInUse},
@@ -80,6 +81,13 @@ func (w leadWorld) testOwnerWorkloads() {
 	w.wantText(w.decline("workload revoke shop-web main --identity "+w.ann.SeedFile(w.t)), "workload login main is in use")
 	w.want(w.ann, 0, "workload revoke shop-web main --yes")
 	w.wantNoDeniedRequests("ann")
+}
+
+func (w leadWorld) testTemporaryOwner() {
+	onCall := w.granted("on-call", "--owner", "--expires", "2h")
+	w.want(onCall, 0, "token create shop-oncall --account shop --expires 10m --dry-run")
+	secret, _ := w.newToken(onCall, "token create shop-oncall --account shop --expires 10m", "ends with your ownership")
+	w.connect(secret).Close()
 }
 
 func (w leadWorld) testOwnerMistakes() {

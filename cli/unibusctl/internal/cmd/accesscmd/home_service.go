@@ -2,6 +2,7 @@ package accesscmd
 
 import (
 	"context"
+	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
@@ -18,6 +19,22 @@ func findGrantOf(ctx context.Context, b cmdutil.Backend, account bus.AppAccount,
 	}
 	grant, exists := cmdutil.FindGrant(grants, account)
 	return grant, exists, err
+}
+
+// withinOwnershipOf returns m with a grant that ends when owner's ownership does, because the cluster rejects a longer one.
+func (m machineAccess) withinOwnershipOf(owner caller) machineAccess {
+	if len(m.accounts) == 0 {
+		return m
+	}
+
+	grant, _ := cmdutil.FindGrant(owner.Grants, m.accounts[0])
+	end := grant.ExpiresAt
+	hasFixedExpiry := owner.ExpiresAt != nil && !owner.Kind().UsesSSO() // a session's end moves
+	if hasFixedExpiry && (end == nil || owner.ExpiresAt.Before(*end)) {
+		end = owner.ExpiresAt
+	}
+	m.change.Expires, m.change.ExpiresAt = end != nil, end
+	return m
 }
 
 // addHomeService adds the machine user m to its account, unless the account has that user already. An existing user never
@@ -44,6 +61,10 @@ func addHomeService(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m ma
 	}
 
 	m.reportAdded(a, cmdutil.CheckConfirmed(added, bus.Command("unibusctl account show %s", account)))
+	if end := m.change.ExpiresAt; end != nil {
+		a.WarnAlways("the access of %s ends with your ownership, at %s, unless another owner extends it",
+			m.username, end.UTC().Format(time.RFC3339))
+	}
 	return nil
 }
 

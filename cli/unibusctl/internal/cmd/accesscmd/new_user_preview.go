@@ -124,6 +124,7 @@ func printTokenPlan(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o to
 	case c.actsAsOwnerOf(o.token.Account) && o.token.Leaf:
 		return leafNeedsAdminError()
 	case c.actsAsOwnerOf(o.token.Account):
+		o.machine = o.machine.withinOwnershipOf(c)
 		return printOwnerTokenPlan(ctx, a, b, o)
 	case !c.isAdmin() && o.token.Account != "":
 		return otherUsersTokenError(o.token.Account)

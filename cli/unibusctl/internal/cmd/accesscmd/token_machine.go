@@ -34,7 +34,7 @@ func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m m
 	case c.is(string(m.username)):
 		return m.checkSamePermissions(a, c.Grants)
 	case c.actsAsOwnerOf(m.accounts[0]):
-		return addHomeService(ctx, a, b, m)
+		return addHomeService(ctx, a, b, m.withinOwnershipOf(c))
 	case !c.isAdmin():
 		return otherUsersTokenError(m.accounts[0])
 	}
