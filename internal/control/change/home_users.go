@@ -29,6 +29,8 @@ func checkConfined(u record.User, now time.Time) error {
 	isOtherToken := func(t record.LoginToken) bool {
 		return (t.Leaf || t.Account != u.Home) && t.Ended == "" && (t.ExpiresAt == nil || now.Before(*t.ExpiresAt))
 	}
+	grants := u.AccountGrants()
+	otherGrant := slices.IndexFunc(grants, isOtherAccount)
 	switch {
 	case u.Role != bus.Member:
 		return confinedError(u, "be an admin or an auditor")
@@ -36,8 +38,8 @@ func checkConfined(u record.User, now time.Time) error {
 		return confinedError(u, "use single sign-on")
 	case u.Enrollment != nil:
 		return confinedError(u, "belong to a reusable invite")
-	case slices.ContainsFunc(u.AccountGrants(), isOtherAccount):
-		return confinedError(u, "have access to another account")
+	case otherGrant >= 0:
+		return confinedError(u, "have access to account "+string(grants[otherGrant].Account))
 	case u.DefaultAccount != u.Home:
 		return confinedError(u, "be without it as their default account")
 	case u.HasOwnerGrant(u.Home, now):
