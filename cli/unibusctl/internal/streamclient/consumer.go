@@ -103,7 +103,7 @@ func (c *Client) readConsumer(ctx context.Context, name string) (*Consumer, erro
 		MaxDeliver: max(config.MaxDeliver, 0), StreamSubjects: append([]string{}, stream.Config.Subjects...), WaitingPulls: info.WaitingPulls,
 		config: config.ConsumerConfig, hasAckFloorMoved: info.AckFloor.Consumer > 0,
 	}
-	consumer.Obstacles = findObstacles(consumer, info.readers, stream.Config)
+	consumer.Obstacles = findObstacles(consumer, info, stream)
 	return consumer, nil
 }
 

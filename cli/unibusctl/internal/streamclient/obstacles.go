@@ -36,10 +36,11 @@ type readers struct {
 	IsPushBound  bool `json:"push_bound"` // a client is subscribed to the deliver subject
 	IsPaused     bool `json:"paused"`
 
-	idleFor time.Duration // since the last delivery or acknowledgement; very long if there has been none
+	idleFor    time.Duration // since the last delivery or acknowledgement; very long if there has been none
+	reportedAt time.Time
 }
 
-// UnmarshalJSON also fills idleFor, by the server's clock.
+// UnmarshalJSON also fills idleFor and reportedAt, by the server's clock.
 func (i *consumerInfo) UnmarshalJSON(data []byte) error {
 	type activity struct {
 		Last time.Time `json:"last_active"`
@@ -55,19 +56,29 @@ func (i *consumerInfo) UnmarshalJSON(data []byte) error {
 		}
 	}
 
+	i.reportedAt = times.Now
 	i.idleFor = min(times.Now.Sub(times.Delivered.Last), times.Now.Sub(times.AckFloor.Last))
 	return nil
 }
 
 // findObstacles returns the reasons why consumer c of stream delivers nothing, most fundamental first. It is never nil.
-func findObstacles(c *Consumer, r readers, stream jsapi.StreamConfig) []Obstacle {
+func findObstacles(c *Consumer, r consumerInfo, stream jsapi.StreamInfo) []Obstacle {
 	obstacles := []Obstacle{}
-	for _, filter := range unmatchableFilters(c.Filters, stream) {
+	for _, filter := range unmatchableFilters(c.Filters, stream.Config) {
 		obstacles = append(obstacles, Obstacle{
 			Kind: "filter_mismatch",
 			Summary: fmt.Sprintf("The filter %s can't match any of the stream's subjects (%s), so it selects no new message.",
-				filter, strings.Join(stream.Subjects, " ")),
+				filter, strings.Join(stream.Config.Subjects, " ")),
 			Advice: "Correct the filter, or add the subject to the stream.",
+		})
+	}
+
+	if len(obstacles) == 0 && matchesNoStoredMessage(c, r, stream.State) {
+		obstacles = append(obstacles, Obstacle{
+			Kind: "filter_mismatch",
+			Summary: fmt.Sprintf("The stream has %s, but none matches the filter %s.",
+				wording.Pluralize(int(stream.State.Messages), "message"), strings.Join(c.Filters, " or ")),
+			Advice: "If this consumer should get them, compare its filter with the subjects that the application publishes to.",
 		})
 	}
 
@@ -101,6 +112,14 @@ func findObstacles(c *Consumer, r readers, stream jsapi.StreamConfig) []Obstacle
 		})
 	}
 	return obstacles
+}
+
+// matchesNoStoredMessage reports whether the stream is known to have messages, of which none matches c's filters. That
+// follows if c would have started with a stored message, but has neither delivered one nor has one pending.
+func matchesNoStoredMessage(c *Consumer, info consumerInfo, stream jsapi.StreamState) bool {
+	startsWithStored := slices.Contains([]string{"all", "last", "last_per_subject"}, c.config.DeliverPolicy)
+	hadMessages := stream.Messages > 0 && stream.FirstTime.Before(info.reportedAt) // the stream is read after the consumer
+	return startsWithStored && hadMessages && info.Delivered.Consumer == 0 && c.Pending == 0
 }
 
 // unmatchableFilters returns the filters that no message published to stream can match. It returns none for a stream

@@ -56,3 +56,38 @@ func TestInspectExplainsAConsumerThatGetsNothing(t *testing.T) {
 		})
 	}
 }
+
+func TestInspectSaysThatNoStoredMessageMatches(t *testing.T) {
+	const (
+		stored = `"messages":3,"first_ts":"2027-01-01T11:00:00Z"`
+		want   = "The stream has 3 messages, but none matches the filter orders.new."
+	)
+	for name, tt := range map[string]struct {
+		stream, policy, state string
+		isReported            bool
+	}{
+		"other subjects":      {stored, "all", `"num_pending":0`, true},
+		"pending messages":    {stored, "all", `"num_pending":1`, false},
+		"delivered messages":  {stored, "all", `"delivered":{"consumer_seq":1}`, false},
+		"only new messages":   {stored, "new", `"num_pending":0`, false},
+		"empty stream":        {`"messages":0`, "all", `"num_pending":0`, false},
+		"published meanwhile": {`"messages":3,"first_ts":"2027-01-01T12:00:01Z"`, "all", `"num_pending":0`, false},
+	} {
+		c := &Client{Stream: "ORDERS", Request: func(_ context.Context, subject string, _ []byte) (*nats.Msg, error) {
+			if strings.HasPrefix(subject, "$JS.API.CONSUMER.") {
+				config := `{"filter_subject":"orders.new","deliver_policy":"` + tt.policy + `"}`
+				return &nats.Msg{Data: []byte(`{"ts":"2027-01-01T12:00:00Z","config":` + config + `,` + tt.state + `}`)}, nil
+			}
+			return &nats.Msg{Data: []byte(`{"config":{"subjects":["orders.>"]},"state":{` + tt.stream + `}}`)}, nil
+		}}
+		c.permissions.Publish.Allow = []string{">"}
+
+		consumer, err := c.Inspect(t.Context(), "worker", 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if slices.ContainsFunc(consumer.Obstacles, func(o Obstacle) bool { return o.Summary == want }) != tt.isReported {
+			t.Errorf("%s: %+v", name, consumer.Obstacles)
+		}
+	}
+}

@@ -65,7 +65,7 @@ func consumerShowCommand(a *cmdutil.App) *cli.Command {
 		Name: "show", ArgsUsage: "ACCOUNT/STREAM CONSUMER [SEQ]", Usage: "show why a consumer gets nothing, or is stuck",
 		Description: "Shows a consumer's position and its oldest unacknowledged message, without changing anything. To see\n" +
 			"another message that it is waiting on, add that message's stream sequence number as SEQ.\n\n" +
-			"If the consumer gets no messages, it says why: its filter can't match the stream's subjects, no client is\n" +
+			"If the consumer gets no messages, it says why: its filter matches none of the stream's messages, no client is\n" +
 			"pulling, it is paused, or it has reached its limit of unacknowledged messages.\n\n" +
 			"You need access to the account, even if you are an admin. Long payloads are shortened, so use --json to\n" +
 			"save the whole message.\n\n" +
