@@ -69,3 +69,15 @@ func TestDiagnosisInPipe(t *testing.T) {
 		t.Errorf("stderr is %q", text)
 	}
 }
+
+func TestUnknownRevisionIsNotPrinted(t *testing.T) {
+	u, d := fixtureDiagnosis()
+	for _, revision := range []uint64{0, 7} {
+		u.Revision = revision
+		a, stdout, _ := cmdtest.NewApp()
+		a.Clock = func() time.Time { return cmdtest.Now }
+		if err := printDiagnosedUser(a, u, d); err != nil || strings.Contains(stdout.String(), "revision") != (revision != 0) {
+			t.Errorf("revision %d: %v\n%s", revision, err, stdout)
+		}
+	}
+}
