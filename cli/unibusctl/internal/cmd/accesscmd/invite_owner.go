@@ -9,6 +9,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/record"
 )
 
 // This file has the parts of the invite commands that differ for an account's owner.
@@ -52,10 +54,35 @@ func explainRejectedInvite(ctx context.Context, a *cmdutil.App, b cmdutil.Backen
 	if !cmdutil.IsRejection(cause) {
 		return cause
 	}
-	if c, _ := readCaller(ctx, a, b); c.actsAsOwner() {
-		return cmp.Or(checkOwnerInvite(c, invite), cause)
+
+	c, _ := readCaller(ctx, a, b)
+	if c.actsAsOwner() {
+		if err := checkOwnerInvite(c, invite); err != nil {
+			return err
+		}
 	}
-	return cause
+
+	namesOneGrant := invite.Handle != "" && len(invite.Accounts) == 1
+	if bus.CodeOf(cause) != bus.Conflict || !namesOneGrant {
+		return cause
+	}
+	grant, _, _ := findGrantOf(ctx, b, invite.Accounts[0].Account, string(invite.Handle)) // only improves the hint
+	return cmp.Or(suggestGrantInstead(c, invite, grant), cause)
+}
+
+// suggestGrantInstead returns an error with the command that gives the invite's access to the user who has its username
+// and grant. It returns nil unless that is a home user of the account whose access c may change.
+func suggestGrantInstead(c caller, invite bus.NewInvite, grant bus.GrantInfo) error {
+	if !grant.Home || grant.Status == bus.Revoked || (!grant.Delegated && !c.isAdmin()) {
+		return nil
+	}
+
+	flags := change.GrantFlags(record.AccountGrant{AccountAccess: invite.Accounts[0]})
+	if invite.Access > 0 {
+		flags = append(flags, "--expires", bus.BriefDuration(invite.Access))
+	}
+	return bus.E(bus.Conflict, "user %s exists already in account %s, and needs no invite", invite.Handle, grant.Account).
+		WithHint("if it is the same person: unibusctl account grant %s %s %s", grant.Account, invite.Handle, flags)
 }
 
 // checkOwnerInvite returns an error unless invite is one that c, who owns accounts but isn't an admin, may create. The
@@ -88,8 +115,11 @@ func checkHomeInvite(ctx context.Context, b cmdutil.Backend, c caller, invite bu
 	}
 
 	granted := invite.Accounts[0]
-	_, exists, err := findGrantOf(ctx, b, granted.Account, string(invite.Handle))
+	grant, exists, err := findGrantOf(ctx, b, granted.Account, string(invite.Handle))
 	if err != nil {
+		return err
+	}
+	if err := suggestGrantInstead(c, invite, grant); err != nil {
 		return err
 	}
 	if exists {
