@@ -52,10 +52,12 @@ func (p *planner) checkLossOfAccess() {
 	}
 
 	// An account file knows only about its own account.
+	counted := "people"
 	mildLoss := "any room or account"
 	seriousLoss := "all their access"
 	pruneEffects := "suspends users and removes members and hooks"
 	if p.Account != "" {
+		counted = "users" // including its services
 		mildLoss = "account " + string(p.Account)
 		seriousLoss = mildLoss
 		pruneEffects = "revokes the grants, invites and workload logins"
@@ -64,8 +66,8 @@ func (p *planner) checkLossOfAccess() {
 	// Warn if the milder cases and the locked-out users together exceed the limit. The warning names only the milder
 	// cases, since the plan reports the others separately.
 	if len(p.leftWithLoginOnly) > 0 && exceedsLimit(slices.Concat(p.lockedOut, p.leftWithLoginOnly)) {
-		p.warnings = append(p.warnings, fmt.Sprintf("%d of %d people would be left without %s: %s",
-			len(p.leftWithLoginOnly), userCount, mildLoss, FormatNameList(p.leftWithLoginOnly)))
+		p.warnings = append(p.warnings, fmt.Sprintf("%d of %d %s would be left without %s: %s",
+			len(p.leftWithLoginOnly), userCount, counted, mildLoss, FormatNameList(p.leftWithLoginOnly)))
 	}
 
 	if !exceedsLimit(p.lockedOut) {
@@ -78,6 +80,6 @@ func (p *planner) checkLossOfAccess() {
 	if !p.opts.Prune {
 		pruneCaveat = ", and also " + pruneEffects + " that the file does not name"
 	}
-	p.addProblem("%d of %d people would lose %s, now or within a day (%s): --prune=%d allows it%s",
-		lossCount, userCount, seriousLoss, strings.Join(p.lockedOut[:min(lossCount, maxListed)], ", "), lossCount, pruneCaveat)
+	p.addProblem("%d of %d %s would lose %s, now or within a day (%s): --prune=%d allows it%s",
+		lossCount, userCount, counted, seriousLoss, strings.Join(p.lockedOut[:min(lossCount, maxListed)], ", "), lossCount, pruneCaveat)
 }

@@ -163,7 +163,7 @@ func TestAccountFileRoundTrips(t *testing.T) {
 func TestAccountFilePrunesOnlyWhatOwnersControl(t *testing.T) {
 	const empty = "accounts: {shop: {}}"
 	s := newOwnedShop().asOwner()
-	checkScreen(t, s.screen(empty, Options{Prune: true}), "2 of 4 people would lose account shop", "--prune=2")
+	checkScreen(t, s.screen(empty, Options{Prune: true}), "2 of 4 users would lose account shop", "--prune=2")
 
 	plan, err := s.plan(empty, Options{Prune: true, MaxLosingAccess: 2})
 	var steps []string
