@@ -65,7 +65,7 @@ func (a *api) diagnoseUser(ctx context.Context, c *caller, in *diagnosisQuery) (
 	}
 
 	open := diagnosis.Connections
-	diagnosis.Stalls = c.withHintsFor(connevents.Stalls(c.state, open))
+	diagnosis.Stalls = c.withHintsFor(a.connEvents.Stalls(c.state, open))
 
 	// The list is truncated, so put the connections with the largest backlog first.
 	slices.SortStableFunc(open, func(x, y bus.ConnectionInfo) int { return cmp.Compare(y.PendingBytes, x.PendingBytes) })
@@ -153,7 +153,7 @@ func (a *api) listConnectionEvents(ctx context.Context, c *caller, in *connectio
 	if connevents.HasPrivateInboxes(c.state, in.Account) {
 		// Ignore an error: the recorded events are needed most when the servers don't respond.
 		open, _ := c.admin.Connections(ctx, bus.ConnectionQuery{User: string(in.User), Account: in.Account})
-		stalls := connevents.Stalls(c.state, c.visibleConnections(open).Connections)
+		stalls := a.connEvents.Stalls(c.state, c.visibleConnections(open).Connections)
 		list.Total += len(stalls)
 		list.Events = append(list.Events, stalls...) // last, because healthy publishers look the same and must not hide a rejected login
 	}

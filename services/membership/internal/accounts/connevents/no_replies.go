@@ -10,6 +10,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/record"
+	"unibus.internal/internal/natsd/logline"
+	"unibus.internal/services/membership/internal/accounts/violations"
 )
 
 // This file finds clients that haven't set the inbox prefix of their user's private inbox. nats-server rejects their
@@ -49,7 +51,7 @@ func privateInboxRights(state access.State, key bus.UserKey, account bus.AppAcco
 }
 
 // HasPrivateInboxes reports whether any user of account has a private inbox, or any user at all if account is empty. If
-// not, [Stalls] finds nothing.
+// not, [Tracker.Stalls] finds nothing.
 func HasPrivateInboxes(state access.State, account bus.AppAccount) bool {
 	for u := range access.UsersOfAccount(state, account) {
 		if slices.ContainsFunc(u.ValidGrants(state.Now), func(g record.AccountGrant) bool { return g.Inbox != "" }) {
@@ -59,13 +61,47 @@ func HasPrivateInboxes(state access.State, account bus.AppAccount) bool {
 	return false
 }
 
-// Stalls returns an event for each user, account and token with open connections that seem to lack their inbox prefix.
-func Stalls(state access.State, open []bus.ConnectionInfo) (stalls []bus.ConnectionEvent) {
-	type login struct {
-		user, token string
-		account     bus.AppAccount
+// accountLogin identifies the connections that use one credential in one account.
+type accountLogin struct {
+	user, token string
+	account     bus.AppAccount
+}
+
+// deniedPublishers holds the nodes on which each login has been denied a publication, for the logins that have never been
+// denied an inbox. That explains why they receive nothing: such a node would also have reported a wrong inbox prefix.
+type deniedPublishers map[accountLogin][]string
+
+func (t *Tracker) findDeniedPublishers() deniedPublishers {
+	events, _ := t.events.find(t.cfg.Now(), func(e event) bool { return e.Kind == bus.Violation })
+
+	denied := deniedPublishers{}
+	for _, e := range events {
+		if key := (accountLogin{e.User, e.Token, e.Account}); e.Reason == string(logline.Publish) {
+			denied[key] = append(denied[key], e.Node)
+		}
 	}
-	indexByLogin := map[login]int{}
+	for _, e := range events {
+		if e.Reason == string(logline.Subscribe) && e.Subject == violations.AnyInbox {
+			delete(denied, accountLogin{e.User, e.Token, e.Account})
+		}
+	}
+	return denied
+}
+
+// correct returns e as an ordinary disconnect if a denied publication explains its lack of replies. That can't be
+// decided when e is recorded, because violations are reported later.
+func (d deniedPublishers) correct(e event) event {
+	if e.Reason == bus.NoRepliesReason && slices.Contains(d[accountLogin{e.User, e.Token, e.Account}], e.Node) {
+		e.Reason = "client_closed"
+		e.Detail = ""
+	}
+	return e
+}
+
+// Stalls returns an event for each user, account and token with open connections that seem to lack their inbox prefix.
+func (t *Tracker) Stalls(state access.State, open []bus.ConnectionInfo) (stalls []bus.ConnectionEvent) {
+	denied := t.findDeniedPublishers()
+	indexByLogin := map[accountLogin]int{}
 
 	for _, c := range open {
 		// A client with the right prefix has a subscription for its replies.
@@ -75,7 +111,10 @@ func Stalls(state access.State, open []bus.ConnectionInfo) (stalls []bus.Connect
 			continue
 		}
 
-		key := login{c.NKey, c.Token, c.Account}
+		key := accountLogin{c.NKey, c.Token, c.Account}
+		if slices.Contains(denied[key], c.Server) {
+			continue
+		}
 		if i, isListed := indexByLogin[key]; isListed {
 			stalls[i].Count++
 			continue

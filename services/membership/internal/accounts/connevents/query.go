@@ -57,12 +57,15 @@ func describe(state access.State, e event) bus.ConnectionEvent {
 		return out
 	}
 
-	// Start with the general explanation. Then adapt it to a leaf node, and to the login tokens that the user has.
+	// Start with the general explanation. Then adapt it to a leaf node, and to the tokens and grants that the user has.
 	out.Explanation = connreport.Explain(out)
 	if isLeafEvent(state, e) {
 		out.Explanation = explainForLink(out)
 	}
 	out.Explanation = adviseOnToken(out, u, state.Now)
+	if e.Reason == "no_grant" {
+		out.Explanation = adviseOnGrant(out.Explanation, u, e, state.Now)
+	}
 
 	detail := e.Detail
 	if token, ok := u.LoginToken(e.Token); ok && e.Reason == "token_ended" { // say why the token no longer works

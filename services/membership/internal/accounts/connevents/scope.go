@@ -70,7 +70,9 @@ func (t *Tracker) findVisible(state access.State, scope Scope, match func(event)
 
 	// Events that differ only in what the reader may not see become one. The newest comes first, and has the details.
 	indexByKey := map[eventKey]int{}
+	denied := t.findDeniedPublishers()
 	for _, candidate := range candidates {
+		candidate = denied.correct(candidate)
 		e, isVisible := scope.project(state, candidate)
 		if !isVisible || !match(e) {
 			continue

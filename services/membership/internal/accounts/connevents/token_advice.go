@@ -20,7 +20,8 @@ func adviseOnToken(e bus.ConnectionEvent, u record.User, now time.Time) bus.Expl
 	}
 
 	oldToken, isKnown := u.LoginToken(e.Token)
-	if !isKnown || (e.Reason != "token_ended" && e.Reason != "token") { // only a token that has ended or had the wrong secret needs replacing
+	needsReplacing := e.Reason == "token_ended" || e.Reason == "token" || e.Reason == "malformed_token"
+	if !isKnown || !needsReplacing {
 		return explanation
 	}
 	explanation.Next += lifetimeFlag(u.NewestRotation(oldToken))

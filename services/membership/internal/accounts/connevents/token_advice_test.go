@@ -71,3 +71,22 @@ func TestTokenAdviceAfterADisabledKey(t *testing.T) {
 		t.Errorf("%+v", x)
 	}
 }
+
+// A viewer of the account is told to replace a permanent token with another, whichever way it has failed.
+func TestViewerIsAdvisedToKeepATokenPermanent(t *testing.T) {
+	for _, reason := range []string{"token_ended", "token", "malformed_token"} {
+		f := newFixture(t)
+		token := record.LoginTokenFor(bus.NewSuccessorToken("00000000000000a1"))
+		token.Account, token.CreatedAt, token.CreatedBy, token.Ended = "shop", f.records.T, accesstest.Key(t).NKey(), bus.TokenRevoked
+		u := accesstest.User(accesstest.Key(t), "shop-mailer").
+			WithAccountGrants([]record.AccountGrant{{Account: "shop", Mode: bus.AccountFull}}).WithLoginTokens([]record.LoginToken{token})
+		u.Machine = true
+		f.records.Put(1, u.Key.Hex(), accesstest.Encode(t, u))
+
+		f.refuse(connreport.Login{User: u.Key.NKey(), Account: "shop", Token: token.ID, Reason: reason})
+		events := f.Find(f.state(), Scope{Accounts: []bus.AppAccount{"shop"}}, Query{}, 1).Events
+		if len(events) != 1 || events[0].Next != "unibusctl token create --user shop-mailer --account shop --expires never" {
+			t.Errorf("%s: %+v", reason, events)
+		}
+	}
+}
