@@ -285,7 +285,7 @@ func (s *ownerSuite) checkHomeViewer(t *testing.T) {
 
 	c.visit("people", "You belong to the account shop.")
 	c.see("Last refused logins")
-	c.wantCount("#refusals li, .fault", 0) // the page hasn't tried to log in to the rooms
+	c.wantCount("#refusals li, #violations li, .fault", 0) // the page hasn't tried to log in to the rooms
 	s.checkLook(t, page, "home-user", 1100)
 	c.visit("cluster", "nodes are healthy")
 	c.visit("rooms", "Streams and buckets")

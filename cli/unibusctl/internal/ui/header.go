@@ -103,7 +103,7 @@ func (s *server) loadHeader(context.Context) (any, error) {
 	header.OwnedAccounts = manager.me.OwnedAccounts
 
 	header.Home = manager.me.Home
-	if header.Home != "" {
+	if manager.me.DefaultAccount != "" {
 		header.ConnStatus = "" // there is no connection to the rooms
 	}
 

@@ -73,16 +73,17 @@ func (rm *roomManager) refreshMe(ctx context.Context) (bus.UserDetail, error) {
 	return me, err
 }
 
-// waitUntilRoomsAreOpen waits for the API's first response about the user, and for as long as the user is confined to a
-// home account. The servers would reject each of their logins to the rooms. It returns false if ctx is done first.
+// waitUntilRoomsAreOpen waits for the API's first response about the user, and for as long as the user has a default
+// account, as every home user does. Their key leads to that account, where subscribing to the notices about rooms would
+// show up as a permission violation. It returns false if ctx is done first.
 func (rm *roomManager) waitUntilRoomsAreOpen(ctx context.Context) bool {
 	for {
 		wake := rm.server.dataChanged.changed()
 		rm.mu.Lock()
 		isKnown := rm.me != nil || rm.meErr != nil
-		hasHome := rm.me != nil && rm.me.Home != ""
+		hasDefaultAccount := rm.me != nil && rm.me.DefaultAccount != ""
 		rm.mu.Unlock()
-		if isKnown && !hasHome {
+		if isKnown && !hasDefaultAccount {
 			return true
 		}
 
