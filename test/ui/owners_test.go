@@ -64,13 +64,10 @@ func TestUIAccountOwner(t *testing.T) {
 		{"a temporary owner", s.checkTemporaryOwner},
 		{"demotion", s.checkDemotion},
 	} {
-		isPassed := t.Run(step.name, func(t *testing.T) {
+		t.Run(step.name, func(t *testing.T) {
 			s.Browser.T = t
 			step.test(t)
 		})
-		if !isPassed {
-			break // each step builds on those before it
-		}
 	}
 	s.Browser.T = t
 }
@@ -179,7 +176,7 @@ func (s *ownerSuite) checkRotating(t *testing.T) {
 	oldID, _ := bus.LoginTokenID(s.token)
 	c := inFront(t, s.lead)
 	c.visit("accounts/shop//tokens", "laptop")
-	c.wantTexts("#tokens tbody :is(th, td:nth-child(2), button)", "bob", "laptop", "Revoke", "shop-mailer", "onboarding created by ann", "Rotate", "Revoke")
+	c.wantTexts("#tokens tbody :is(th, td:nth-child(2), button)", "bob", "laptop", "Revoke", "shop-mailer", "onboarding created by ann 1 open connection", "Rotate", "Revoke")
 	c.click("#new-token")
 	c.wantTexts("dialog [name=user] option", "ann", "shop-mailer")
 	c.click("dialog[open] .row .btn:not(.main)")
@@ -194,6 +191,7 @@ func (s *ownerSuite) checkRotating(t *testing.T) {
 	c.finishDialog()
 	wantPublishing(t, s.connectWithToken(t, s.url, successor), "mail.out", "<img/src=x>")
 	noFailure(t, old.FlushTimeout(cluster.Patience))
+	c.wantTexts("#tokens .in-use", "1 open connection", "1 open connection")
 	s.checkLook(t, s.lead, "owner-tokens", 700)
 
 	c.click("#revoke-" + oldID)
@@ -224,7 +222,11 @@ func (s *ownerSuite) checkDiagnosing(t *testing.T) {
 	c.visit("accounts/shop//problems", "The login token has ended (revoked).")
 	c.wantTexts("#refusals tbody th", "shop-mailer")
 	c.wantMarkupAsText("#refusals td")
-	c.Wait(consoleTimeout, `!!document.querySelector("#violations td")?.textContent.includes("<img/src=x>") && !document.querySelector("img")`)
+	c.see("Subject: <img/src=x>")
+	c.wantCount("img", 0)
+
+	s.connectWithToken(t, s.url, s.token)
+	c.wantTexts("#refusals .plate", "has connected since then")
 	s.checkLook(t, s.lead, "owner-problems", 1000)
 }
 
@@ -234,6 +236,8 @@ func (s *ownerSuite) checkClosing(t *testing.T) {
 	c := inFront(t, s.lead)
 	c.visit("accounts/shop//connections", "mailer-a")
 	c.wantCount("#connections .acts button", 2)
+	id, _ := bus.LoginTokenID(s.token)
+	c.wantTexts("#connections td .remark", "token "+id, "token "+id)
 	s.checkLook(t, s.lead, "owner-connections", 600)
 	c.Eval(`[...document.querySelectorAll("#connections tr")].find(row => row.textContent.includes("<img")).querySelector(".acts button").click()`)
 	c.wantMarkupAsText("dialog[open] p")
@@ -333,6 +337,7 @@ func (s *ownerSuite) checkAccountAudit(t *testing.T) {
 	for _, entry := range []string{
 		"ann created an invite", "ann withdrew an invite", "ann granted dan", "ann registered shop-mailer",
 		"ann rotated a login token of shop-mailer", "ann closed connections of shop-mailer", "bob asked to delete the stream shop/OLD",
+		"called shop-carol, account shop (read-only, private inbox)",
 	} {
 		c.see(entry)
 	}

@@ -33,6 +33,14 @@ type loginsTab struct {
 	Grants    []grantRow           `json:"grants"` // also the ended ones, which name the tokens' creators
 	Tokens    []bus.LoginTokenInfo `json:"tokens"`
 	Workloads []bus.WorkloadInfo   `json:"workloads"`
+
+	Use tokenUse `json:"use"`
+}
+
+// tokenUse says how many open connections each login token has.
+type tokenUse struct {
+	Connections map[string]int `json:"connections"` // by token ID
+	IsComplete  bool           `json:"complete"`    // every node has responded
 }
 
 // loadAccountPage returns an application account, and the lists of one tab if the user may see them.
@@ -51,7 +59,7 @@ func (s *server) loadAccountPage(ctx context.Context, name bus.AppAccount, tab s
 	case tab == "access":
 		page.Access, err = s.loadAccessTab(ctx, name, user)
 	case tab == "tokens":
-		page.Logins, err = s.loadLoginsTab(ctx, name)
+		page.Logins, err = s.loadLoginsTab(ctx, name, user)
 	case tab == "connections" && user.isViewer:
 		page.Connections = new(bus.ConnectionList)
 		*page.Connections, err = s.loadConnections(ctx, bus.ConnectionQuery{Account: name})
@@ -85,7 +93,7 @@ func (s *server) loadAccessTab(ctx context.Context, account bus.AppAccount, user
 	return tab, err
 }
 
-func (s *server) loadLoginsTab(ctx context.Context, account bus.AppAccount) (*loginsTab, error) {
+func (s *server) loadLoginsTab(ctx context.Context, account bus.AppAccount, user standing) (*loginsTab, error) {
 	grants, err := s.loadGrants(ctx, bus.GrantQuery{Account: account, All: true})
 	if err != nil {
 		return nil, err
@@ -95,7 +103,28 @@ func (s *server) loadLoginsTab(ctx context.Context, account bus.AppAccount) (*lo
 		return nil, err
 	}
 	workloads, err := s.loadWorkloads(ctx, bus.WorkloadQuery{Account: account})
-	return &loginsTab{Grants: grants, Tokens: sortTokens(tokens), Workloads: workloads}, err
+	if err != nil {
+		return nil, err
+	}
+	return &loginsTab{Grants: grants, Tokens: sortTokens(tokens), Workloads: workloads, Use: s.loadTokenUse(ctx, account, user)}, nil
+}
+
+// loadTokenUse counts the open connections of the account's tokens. A failure only makes the result incomplete, so that
+// tokens can still be revoked.
+func (s *server) loadTokenUse(ctx context.Context, account bus.AppAccount, user standing) tokenUse {
+	q := bus.ConnectionQuery{Account: account}
+	if !user.isViewer {
+		q.User = s.API.Key().NKey()
+	}
+
+	list, err := s.API.Connections(ctx, q)
+	use := tokenUse{Connections: map[string]int{}, IsComplete: err == nil && len(list.Missing) == 0}
+	for _, c := range list.Connections {
+		if c.Token != "" {
+			use.Connections[c.Token]++
+		}
+	}
+	return use
 }
 
 // loadGrants returns the grants that match q, sorted by username.

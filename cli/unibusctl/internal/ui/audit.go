@@ -495,7 +495,7 @@ func changeDetail(r bus.AuditRecord, detail string) string {
 		detail = "" // it is a hash, or repeats the sentence
 	case audit.MemberSet, audit.UserAdd, audit.UserSet, audit.InviteCreate:
 		// "role admin" becomes "as admin", and "handle bob" becomes "called bob".
-		detail = strings.NewReplacer("role ", "as ", " handle ", ", called ").Replace(detail)
+		detail = strings.NewReplacer("role ", "as ", " handle ", ", called ").Replace(describeAccounts(detail))
 	}
 
 	if r.Result == "unproven" {

@@ -3,6 +3,7 @@ package ui
 import (
 	"cmp"
 	"context"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -20,6 +21,20 @@ var streamRequests = map[string]string{
 
 // roomDeletions are the actions that delete data of a room.
 var roomDeletions = []string{audit.RoomPurge, audit.RoomHide, "room.blob.delete", "queue.delete", "queue.purge", "queue.discard"}
+
+var (
+	// accountWithTerms matches " account shop:patterns (" in the detail of an invite, and " account shop (" in a service's.
+	accountWithTerms = regexp.MustCompile(` account ([\w-]+)(?::patterns)? \(`)
+	accountWithMode  = regexp.MustCompile(` account ([\w-]+):([\w-]+)`)
+)
+
+// describeAccounts rewords the accounts in the detail of a new invite or user: " account shop:full" becomes ", account
+// shop (full)". It drops the name of a private inbox that is only a placeholder.
+func describeAccounts(detail string) string {
+	detail = accountWithTerms.ReplaceAllString(detail, ", account $1 (")
+	detail = accountWithMode.ReplaceAllString(detail, ", account $1 ($2)")
+	return strings.ReplaceAll(detail, "private inbox "+bus.PrivateInbox, "private inbox")
+}
 
 // loadDeletionEvents returns the events about deletions and purges for the audit log page. Deletions in rooms are picked
 // from loaded, the records already read. Deletions of application streams need a query of their own over q's whole

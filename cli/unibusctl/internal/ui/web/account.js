@@ -28,7 +28,7 @@ import { showWorkloads } from "./workloads.js";
 /** @import {Share} from "./shares.js" */
 /** @import {Site} from "./sites.js" */
 /** @import {StreamList} from "./streams.js" */
-/** @import {Token} from "./tokens.js" */
+/** @import {Token, Use} from "./tokens.js" */
 /** @import {Workload} from "./workloads.js" */
 /**
  * @typedef {{disk: number, memory: number, streams: number, consumers: number, connections: number}} Limits
@@ -38,7 +38,7 @@ import { showWorkloads } from "./workloads.js";
  * @typedef {{name: string, memory: boolean, messages?: number, bytes?: number}} ListedStream
  * @typedef {Account & {streams: ListedStream[] | null, shares?: Share[], missing: string[],
  *   access?: {grants: Access[], sources: Source[] | null, leaf_users: string[]},
- *   logins?: {grants: Access[], tokens: Token[], workloads: Workload[] | null},
+ *   logins?: {grants: Access[], tokens: Token[], use: Use, workloads: Workload[] | null},
  *   connections?: Connections, events?: Events, audit?: Audit}} Page see accountPage in account_page.go
  * @typedef {{name: string, sections: string[], isOffered?: (top: Top, account: string) => boolean}} Tab
  * @typedef {{list: StreamList | null, attention: Item[], readable: string[], has_grant: boolean, sites?: Site[]}} Figures

@@ -10,7 +10,7 @@ import { owns } from "./standing.js";
 /**
  * @typedef {{server: string, cid: number, nkey: string, handle: string, address: string, since: string, name: string, lang: string,
  *   version: string, subscriptions: number, in_msgs: number, out_msgs: number, in_bytes: number, out_bytes: number, line: boolean,
- *   suspended: boolean, pending_bytes: number, app_account?: string, token?: string, workload_login?: string, instance?: string, leaf_node?: boolean}} Connection
+ *   suspended: boolean, pending_bytes: number, app_account?: string, token_id?: string, workload_login?: string, instance?: string, leaf_node?: boolean}} Connection
  * @typedef {{connections: Connection[], missing: string[]}} Connections
  */
 
@@ -44,7 +44,7 @@ const clientOf = c => [
   foreign(c.name), " ",
   c.leaf_node ? el("span", { class: "plate" }, "leaf node") : el("small", {}, foreign(c.line ? "publish stream" : `${c.lang} ${c.version}`)),
   c.instance && remark(c.instance),
-  c.token && remark("token " + c.token),
+  c.token_id && remark("token " + c.token_id),
 ];
 
 /** What waits for a client that reads too slowly. @param {Connection} c */
@@ -78,7 +78,7 @@ export function showConnections({ connections, missing }, top, { ofAccount, ofUs
   showList({
     id: "connections", title: "Connections", columns, empty: ofUser ? "None is open." : "Nobody is connected.",
     rows: connections.toSorted((a, b) => Number(b.pending_bytes >= slowBytes) - Number(a.pending_bytes >= slowBytes)),
-    words: c => `${c.handle} ${c.name} ${c.server} ${c.address} ${c.app_account ?? ""} ${c.instance ?? ""} ${c.token ?? ""} ${c.leaf_node ? "leaf node" : ""}`,
+    words: c => `${c.handle} ${c.name} ${c.server} ${c.address} ${c.app_account ?? ""} ${c.instance ?? ""} ${c.token_id ?? ""} ${c.leaf_node ? "leaf node" : ""}`,
     below: [silentNodes(missing, "its connections are not listed"), unlisted > 0 && el("p", { class: "soft" }, `And ${count(unlisted)} more.`)],
   });
 }

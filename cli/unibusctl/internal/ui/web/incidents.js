@@ -1,6 +1,6 @@
 // Rejected logins, disconnects and permission violations, of one user or of a whole account.
 import { cmd, sentence, when } from "./dom.js";
-import { count, el, foreign, rowLink, showList, soft } from "./parts.js";
+import { code, count, el, foreign, rowLink, showList, soft } from "./parts.js";
 
 /** @import {Column, Top} from "./parts.js" */
 /**
@@ -24,7 +24,8 @@ export function describeIncident(i) {
   const isOpen = !i.routine && !i.recovered;
   return [
     el("p", {}, el(i.routine ? "span" : "b", { class: isOpen ? "failed" : null }, foreign(sentence(i.summary))), " ",
-      i.recovered && !i.routine && el("span", { class: "plate" }, "connected since")),
+      i.recovered && !i.routine && el("span", { class: "plate" }, "has connected since then")),
+    i.subject && el("p", {}, "Subject: ", code(i.subject)),
     el("p", { class: "soft" }, foreign(circumstances(i)), i.unverified && ". The client has not proven that it is this user."),
     !i.routine && i.advice && el("p", {}, foreign(i.advice)), isOpen && i.next && cmd(i.next),
   ];

@@ -1,7 +1,7 @@
 // Login tokens: those of one account by user, or those of one user by account.
 import { choice, cmd, doubt, field, suggest, when } from "./dom.js";
 import { act } from "./call.js";
-import { ago, ask, button, dangerButton, el, foreign, reveal, showList, soft, valueOf } from "./parts.js";
+import { ago, ask, button, dangerButton, el, foreign, plural, reveal, showList, soft, valueOf } from "./parts.js";
 import { expiry, hasEnded, ownerColumn } from "./access.js";
 import { change } from "./consequences.js";
 import { describeEnd, lifetime, lifetimeField } from "./expiry.js";
@@ -16,6 +16,7 @@ import { owns } from "./standing.js";
 /**
  * @typedef {{id: string, name?: string, nkey: string, handle: string, app_account?: string, created_by: string, expires_at: string | null,
  *   last_used: string | null, ended?: string, ends_at?: string, leaf_node?: boolean, successor?: string}} Token
+ * @typedef {{connections: Record<string, number>, complete: boolean}} Use see tokenUse in account_page.go
  */
 
 /** The users for whom a token may be created. It is kept here, because a button that put has kept was made with older ones. @type {Access[]} */
@@ -30,8 +31,15 @@ const tokenName = (t, creator) => [
   creator && !t.ended && remark("created by " + creator),
 ];
 
-/** @param {{tokens: Token[], grants: Access[]}} page @param {string} account the one whose page is shown, if any @param {Top} top */
-export function showTokens({ tokens, grants }, account, top) {
+/** Says whether clients use a token. Once it is rotated, it also says if none does any more. @param {Token} t @param {Use} [use] */
+function useOf(t, use) {
+  if (!use || t.ended) return false;
+  const open = use.connections[t.id] ?? 0;
+  return (open > 0 || (Boolean(t.successor) && use.complete)) && [" ", el("span", { class: "remark in-use" }, plural(open, "open connection"))];
+}
+
+/** @param {{tokens: Token[], grants: Access[], use?: Use}} page @param {string} account the one whose page is shown, if any @param {Top} top */
+export function showTokens({ tokens, grants, use }, account, top) {
   const grantOf = new Map(grants.map(g => [g.nkey, g]));
   /** Whoever creates or rotates a token sees its secret. An owner may do that only for the account's own services. @param {{nkey: string}} user */
   const mayCreateFor = ({ nkey }) => top.admin || nkey === top.nkey || (owns(top, account) && Boolean(grantOf.get(nkey)?.home && grantOf.get(nkey)?.machine));
@@ -44,7 +52,7 @@ export function showTokens({ tokens, grants }, account, top) {
   /** @type {Column<Token>[]} */
   const columns = [
     { ...ownerColumn(account, top, grants), class: "" },
-    { title: "Name", class: "text", sort: t => t.name, cell: t => tokenName(t, t.created_by === t.nkey ? "" : grantOf.get(t.created_by)?.handle) },
+    { title: "Name", class: "text", sort: t => t.name, cell: t => [tokenName(t, t.created_by === t.nkey ? "" : grantOf.get(t.created_by)?.handle), useOf(t, use)] },
     { title: "ID", class: "wide", cell: t => el("code", {}, t.id) },
     { title: "Expires", class: "wide", sort: t => t.ended ? null : byTime(t.ends_at ?? t.expires_at), cell: t => t.ended ? soft("–") : expiry(t.ends_at ?? t.expires_at) },
     { title: "Last used", class: "wide", sort: t => byAge(t.last_used), cell: t => ago(t.last_used) },
@@ -57,6 +65,7 @@ export function showTokens({ tokens, grants }, account, top) {
   if (tokens.some(mayRevoke)) columns.push({ title: "", class: "acts", cell: t => mayRevoke(t) && !t.ended && actions(t) });
   showList({
     id: "tokens", title: "Login tokens", rows: tokens, columns, words: t => `${t.handle} ${t.name ?? ""} ${t.id} ${t.ended ?? ""}`,
+    below: use && !use.complete && remark("Not every node answered, so tokens may have more open connections than shown."),
     beside: account !== "" && holders.length > 0 && button("new-token", "Create a token", () => createToken(account, top)),
     empty: account ? "A login token lets a NATS application connect without an nkey." : "None of their own. A token that they created for an application is listed on that application's page.",
   });
@@ -112,7 +121,7 @@ function rotateToken(token) {
   const overlap = choice("hours", overlaps, "24");
   const preview = livePreview("consequences-preview", () => describeUse(token,
     overlap.value === "0" ? "will be closed now" : `will be closed in ${overlap.selectedOptions[0].text}, unless you switch to the new token before then`,
-    c => c.token === token.id));
+    c => c.token_id === token.id));
   preview.follow(overlap);
   preview.refresh();
   ask({
@@ -131,7 +140,7 @@ function revokeToken(token) {
   ask({
     title: `Revoke the token ${token.name ?? token.id} of ${token.handle} permanently?`,
     text: "This closes the connections that use it." + (token.last_used ? ` It was last used ${when(token.last_used)}.` : ""),
-    fields: [fixedPreview(() => describeUse(token, "will be closed, and can't reconnect with this token", c => c.token === token.id))],
+    fields: [fixedPreview(() => describeUse(token, "will be closed, and can't reconnect with this token", c => c.token_id === token.id))],
     yes: "Revoke", keep: "Keep", bad: true, act: (_, out) => change(out, "untoken", { id: token.id }),
   });
 }
