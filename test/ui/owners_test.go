@@ -351,7 +351,7 @@ func (s *ownerSuite) checkAccountAudit(t *testing.T) {
 	denials, _, err := s.SDK(t, s.alice).Audit(t.Context(), bus.AuditQuery{Kind: bus.AuditDenial})
 	noFailure(t, err)
 	for _, d := range denials {
-		if d.Code == bus.Forbidden {
+		if d.Kind == bus.AuditDenial && d.Code == bus.Forbidden { // the query also returns the service's rejected logins
 			t.Errorf("a request was denied: %+v", d.AuditEntry)
 		}
 	}
