@@ -36,9 +36,11 @@ func explainChange(change bus.Change) explainedChange {
 		consequences = *change.Consequences
 	}
 
-	// consequences.Left lists the credentials that the user knows and that still work. Take its tokens from
-	// change.Tokens, which is also filled in for changes that have no Consequences.
-	consequences.Left.Tokens = change.Tokens
+	// consequences.Left lists the credentials that the user knows and that still work. Some changes list such tokens only
+	// in change.Tokens, and the demotion of an owner lists them only in its Consequences.
+	if len(change.Tokens) > 0 {
+		consequences.Left.Tokens = change.Tokens
+	}
 
 	// Avoid mentioning webhooks twice. change.Hooks lists the webhooks whose secret the user has seen, and the page
 	// gives those a section of their own. So the notes keep only what that section lacks: working webhooks whose
