@@ -259,7 +259,7 @@ func replaceOwner(r *ownerRun, s ownerStep) *ownerPlan {
 // addHomeUser records that the step has created a home user.
 func (r *ownerRun) addHomeUser(name, team int) {
 	u, _, _ := r.cluster.State().Find(string(teamNames[name]))
-	r.people[name] = teamMember{key: u.Key, exists: true, home: teamAccounts[team], expiry: never, sessionEnd: never}
+	r.people[name] = teamPerson{key: u.Key, exists: true, home: teamAccounts[team], expiry: never, sessionEnd: never}
 	r.people[name].control[team] = ownersToo
 }
 
@@ -535,7 +535,7 @@ func setTeamWorkload(r *ownerRun, s ownerStep) *ownerPlan {
 }
 
 func revokeTeamWorkload(r *ownerRun, s ownerStep) *ownerPlan {
-	who := slices.IndexFunc(r.people[:], func(p teamMember) bool {
+	who := slices.IndexFunc(r.people[:], func(p teamPerson) bool {
 		u, _, _ := r.cluster.State().User(p.key)
 		return slices.ContainsFunc(u.WorkloadLogins(), func(w bus.WorkloadLogin) bool { return w.Account == s.account() })
 	})
@@ -560,12 +560,12 @@ func addOrdinaryMachine(r *ownerRun, s ownerStep) *ownerPlan {
 	return &ownerPlan{
 		text: "root adds the ordinary machine " + string(teamNames[name]), verdict: unspecified,
 		do:    func() (any, error) { return nil, r.addMachine(key, teamNames[name]) },
-		apply: func() { r.people[name] = teamMember{key: key, exists: true, expiry: never, sessionEnd: never} },
+		apply: func() { r.people[name] = teamPerson{key: key, exists: true, expiry: never, sessionEnd: never} },
 	}
 }
 
 // patchUser plans the admin's change of an existing user.
-func (r *ownerRun) patchUser(s ownerStep, text string, expected verdict, patch bus.UserPatch, apply func(*teamMember)) *ownerPlan {
+func (r *ownerRun) patchUser(s ownerStep, text string, expected verdict, patch bus.UserPatch, apply func(*teamPerson)) *ownerPlan {
 	if !r.people[s.who].exists {
 		return nil
 	}
@@ -593,7 +593,7 @@ func setHome(r *ownerRun, s ownerStep) *ownerPlan {
 	isPlain := r.people[s.who].home == "" && r.hasAccess(s.who, s.team) && membership.Status != bus.Invited &&
 		(u.DefaultAccount == "" || u.DefaultAccount == s.account())
 	return r.patchUser(s, "sets the home "+string(s.account()), min(acceptIf(isConfinable), unspecifiedIf(!isPlain)),
-		bus.UserPatch{Home: s.account()}, func(p *teamMember) {
+		bus.UserPatch{Home: s.account()}, func(p *teamPerson) {
 			p.home = s.account()
 			s.by = carelessAdmin
 			r.noteGrantWrite(s, true)
@@ -604,7 +604,7 @@ func releaseFromHome(r *ownerRun, s ownerStep) *ownerPlan {
 	if r.people[s.who].home == "" {
 		return nil
 	}
-	return r.patchUser(s, "removes the home", mustAccept, bus.UserPatch{NoHome: true}, func(p *teamMember) { p.home = "" })
+	return r.patchUser(s, "removes the home", mustAccept, bus.UserPatch{NoHome: true}, func(p *teamPerson) { p.home = "" })
 }
 
 // reachBeyondHome tries to give a home user what only ordinary users may have.
@@ -614,7 +614,7 @@ func reachBeyondHome(r *ownerRun, s ownerStep) *ownerPlan {
 		return nil
 	}
 
-	unchanged := func(*teamMember) {}
+	unchanged := func(*teamPerson) {}
 	switch s.variant % 5 {
 	case 0:
 		return r.patchUser(s, "makes an admin", mustReject, bus.UserPatch{Role: new(bus.Admin)}, unchanged)
@@ -651,7 +651,7 @@ func joinRoom(r *ownerRun, s ownerStep) *ownerPlan {
 
 func suspendOrResume(r *ownerRun, s ownerStep) *ownerPlan {
 	// Resume soon, but choose only among those who also exist in the twin.
-	if suspended := slices.IndexFunc(r.people[:firstNewcomer+newcomersPerTeam], func(p teamMember) bool { return p.isSuspended }); suspended >= 0 {
+	if suspended := slices.IndexFunc(r.people[:firstNewcomer+newcomersPerTeam], func(p teamPerson) bool { return p.isSuspended }); suspended >= 0 {
 		s.who = suspended
 	}
 	p, verb, do := &r.people[s.who], "suspends", r.storeFor(carelessAdmin).SuspendUser
@@ -670,7 +670,7 @@ func suspendOrResume(r *ownerRun, s ownerStep) *ownerPlan {
 func setTeamExpiry(r *ownerRun, s ownerStep) *ownerPlan {
 	end := r.until(s)
 	return r.patchUser(s, "lets in "+s.minutes.describe(), mustAccept, bus.UserPatch{Expires: true, ExpiresAt: end.time()},
-		func(p *teamMember) { p.expiry = end })
+		func(p *teamPerson) { p.expiry = end })
 }
 
 func rotateTeamKey(r *ownerRun, s ownerStep) *ownerPlan {

@@ -80,7 +80,7 @@ func newOwnerRun(t *testing.T) *ownerRun {
 	store := r.cluster.Store
 	var errs []error
 	for who := range firstNewcomer {
-		r.people[who] = teamMember{key: record.RandomPublicKey(), exists: true, expiry: never, sessionEnd: never}
+		r.people[who] = teamPerson{key: record.RandomPublicKey(), exists: true, expiry: never, sessionEnd: never}
 		if who == sharedMachine {
 			errs = append(errs, r.addMachine(r.people[who].key, teamNames[who]))
 		} else {
@@ -311,7 +311,7 @@ func isNewHomeUser(before, after *change.Memory, hexKey string, account bus.AppA
 
 // checkOwnership checks that only the admin changes who is an owner, now or later, and that nobody gets a personal
 // ownership that the admin didn't name.
-func (r *ownerRun) checkOwnership(s ownerStep, plan *ownerPlan, before access.State, peopleBefore [len(teamNames)]teamMember) {
+func (r *ownerRun) checkOwnership(s ownerStep, plan *ownerPlan, before access.State, peopleBefore [len(teamNames)]teamPerson) {
 	for who, p := range peopleBefore {
 		was, _, _ := before.User(p.key)
 		is := r.user(who)

@@ -71,7 +71,7 @@ const (
 	ownersToo
 )
 
-type teamMember struct {
+type teamPerson struct {
 	key                 bus.UserKey
 	exists, isSuspended bool
 	home                bus.AppAccount
@@ -97,7 +97,7 @@ type teamInvite struct {
 
 // An ownerModel has only values, apart from lists that clone copies.
 type ownerModel struct {
-	people  [len(teamNames)]teamMember
+	people  [len(teamNames)]teamPerson
 	tokens  [len(teamAccounts)][]teamToken
 	invites [len(teamAccounts)][]teamInvite
 }
@@ -109,7 +109,7 @@ func (m ownerModel) clone() ownerModel {
 	return m
 }
 
-func (p teamMember) isActiveAt(t modelTime) bool {
+func (p teamPerson) isActiveAt(t modelTime) bool {
 	return p.exists && !p.isSuspended && t < min(p.expiry, p.sessionEnd)
 }
 

@@ -14,8 +14,8 @@ import (
 	"unibus.internal/internal/natsd/stream"
 )
 
-// shopTeam is a cluster in memory in which olga owns the account shop, and bob is a member without access.
-type shopTeam struct {
+// shopWorld is a cluster in memory in which olga owns the account shop, and bob is a member without access.
+type shopWorld struct {
 	secretsWorld
 	olga, bob bus.UserKey
 }
@@ -26,8 +26,8 @@ var (
 	asSubscriber = bus.GrantChange{Rights: new(bus.SubscribeOnlyRights())}
 )
 
-func newShopTeam(t *testing.T) shopTeam {
-	w := shopTeam{secretsWorld: newSecretsWorld(t)}
+func newShopWorld(t *testing.T) shopWorld {
+	w := shopWorld{secretsWorld: newSecretsWorld(t)}
 	w.pass(0)
 	w.olga, w.bob = w.member("olga"), w.member("bob")
 	w.want("", w.grant(w.Store, w.olga, asOwner))
@@ -35,32 +35,32 @@ func newShopTeam(t *testing.T) shopTeam {
 }
 
 // pass moves the clock, and reports the usage of every bucket that an owner writes to.
-func (w shopTeam) pass(d time.Duration) {
+func (w shopWorld) pass(d time.Duration) {
 	w.wait(d)
 	for _, bucket := range []string{stream.Handles, stream.Invites} {
 		w.Store.SetStreamHealth(w.State().Now, []stream.Health{{Stream: stream.Name(bucket), Replicas: stream.Replicas, LimitBytes: 1 << 30}})
 	}
 }
 
-func (w shopTeam) member(name bus.Handle) bus.UserKey {
+func (w shopWorld) member(name bus.Handle) bus.UserKey {
 	return w.add(name, "direct", func(*record.User) {})
 }
 
-func (w shopTeam) user(k bus.UserKey) record.User {
+func (w shopWorld) user(k bus.UserKey) record.User {
 	u, _, _ := w.State().User(k)
 	return u
 }
 
-func (w shopTeam) owns(k bus.UserKey) bool { return access.Owns(w.State(), k, "shop") }
+func (w shopWorld) owns(k bus.UserKey) bool { return access.Owns(w.State(), k, "shop") }
 
 // until returns request with an expiry, as the command sends it.
-func (w shopTeam) until(d time.Duration, request bus.GrantChange) bus.GrantChange {
+func (w shopWorld) until(d time.Duration, request bus.GrantChange) bus.GrantChange {
 	request.Expires, request.ExpiresAt, request.Temporary = true, new(w.State().Now.Add(d)), request.Rights != nil
 	return request
 }
 
 // want fails the test unless err contains words, or is nil if words is empty.
-func (w shopTeam) want(words string, err error) {
+func (w shopWorld) want(words string, err error) {
 	w.t.Helper()
 	if (err == nil) != (words == "") || (err != nil && !strings.Contains(err.Error(), words)) {
 		w.t.Errorf("got the error %v, want %q", err, words)
@@ -72,24 +72,24 @@ func errorOfChange(res Result, err error) error {
 	return err
 }
 
-func (w shopTeam) grant(s *Store, k bus.UserKey, request bus.GrantChange) error {
+func (w shopWorld) grant(s *Store, k bus.UserKey, request bus.GrantChange) error {
 	return errorOfChange(s.GrantAccount(w.t.Context(), "shop", k, request))
 }
 
-func (w shopTeam) revoke(s *Store, k bus.UserKey) error {
+func (w shopWorld) revoke(s *Store, k bus.UserKey) error {
 	return errorOfChange(s.RevokeAccount(w.t.Context(), "shop", k))
 }
 
-func (w shopTeam) patch(k bus.UserKey, patch bus.UserPatch) error {
+func (w shopWorld) patch(k bus.UserKey, patch bus.UserPatch) error {
 	return errorOfChange(w.Store.PatchUser(w.t.Context(), k, patch))
 }
 
-func (w shopTeam) service(name bus.Handle) bus.UserKey {
+func (w shopWorld) service(name bus.Handle) bus.UserKey {
 	w.t.Helper()
 	return w.must(w.as(w.olga).CreateService(w.t.Context(), "shop", name, asFull)).NewUser.Key
 }
 
-func (w shopTeam) newToken(s *Store, k bus.UserKey, request bus.NewLoginToken) (bus.LoginTokenInfo, error) {
+func (w shopWorld) newToken(s *Store, k bus.UserKey, request bus.NewLoginToken) (bus.LoginTokenInfo, error) {
 	_, token := record.GenerateLoginToken()
 	info, res, err := s.AddLoginToken(w.t.Context(), k, token, request)
 	return info, errorOfChange(res, err)
@@ -99,20 +99,20 @@ func inviteToShop(name bus.Handle) bus.NewInvite {
 	return bus.NewInvite{Role: bus.Member, Handle: name, Accounts: []bus.AccountAccess{{Account: "shop", Mode: bus.AccountFull}}}
 }
 
-func (w shopTeam) invite(by bus.UserKey, name bus.Handle) bus.InviteCreated {
+func (w shopWorld) invite(by bus.UserKey, name bus.Handle) bus.InviteCreated {
 	w.t.Helper()
 	created, err := w.as(by).CreateInvite(w.t.Context(), inviteToShop(name))
 	w.must(Result{}, err)
 	return created
 }
 
-func (w shopTeam) join(created bus.InviteCreated) (bus.UserKey, error) {
+func (w shopWorld) join(created bus.InviteCreated) (bus.UserKey, error) {
 	k := newKey(w.t)
 	return k, errorOfChange(w.Store.RedeemInvite(w.t.Context(), created.Token, k, ""))
 }
 
 // signIn signs k in as a member of group. The group leads owns shop, and staff has full access.
-func (w shopTeam) signIn(k bus.UserKey, name bus.Handle, group string) error {
+func (w shopWorld) signIn(k bus.UserKey, name bus.Handle, group string) error {
 	settings := bus.SSOSettings{Issuer: "https://id.example.org", Client: "unibus", Lasts: 3600, SignIn: 7200, Groups: []bus.SSOGroup{
 		{Group: "guests"},
 		{Group: "leads", Accounts: []bus.AccountAccess{{Account: "shop", AccountRights: bus.OwnerRights()}}},
@@ -129,7 +129,7 @@ func (w shopTeam) signIn(k bus.UserKey, name bus.Handle, group string) error {
 }
 
 func TestOwnerGrantsOnlyTheirAccount(t *testing.T) {
-	w := newShopTeam(t)
+	w := newShopWorld(t)
 	olga := w.as(w.olga)
 
 	w.want("", w.grant(olga, w.bob, asSubscriber))
@@ -145,7 +145,7 @@ func TestOwnerGrantsOnlyTheirAccount(t *testing.T) {
 }
 
 func TestOwnerCannotChangeWhoIsAnOwner(t *testing.T) {
-	w := newShopTeam(t)
+	w := newShopWorld(t)
 	olga := w.as(w.olga)
 	w.want("appoint", w.grant(olga, w.bob, asOwner))
 	w.want("who is an owner", w.grant(olga, w.olga, w.until(time.Hour, bus.GrantChange{})))
@@ -161,7 +161,7 @@ func TestOwnerCannotChangeWhoIsAnOwner(t *testing.T) {
 }
 
 func TestRestoredAccessIsNotOwnership(t *testing.T) {
-	w := newShopTeam(t)
+	w := newShopWorld(t)
 	w.want("", w.grant(w.Store, w.bob, w.until(time.Hour, asOwner)))
 	w.want("", w.revoke(w.Store, w.olga))
 	w.pass(time.Hour)
@@ -176,7 +176,7 @@ func TestRestoredAccessIsNotOwnership(t *testing.T) {
 
 func TestOwnerCannotUndoAnAdmin(t *testing.T) {
 	const controlled = "an admin controls"
-	w := newShopTeam(t)
+	w := newShopWorld(t)
 	olga := w.as(w.olga)
 
 	w.want("", w.grant(w.Store, w.bob, asFull))
@@ -199,7 +199,7 @@ func TestOwnerCannotUndoAnAdmin(t *testing.T) {
 }
 
 func TestOwnerCannotLiftADormantRestriction(t *testing.T) {
-	w := newShopTeam(t)
+	w := newShopWorld(t)
 	olga, sam := w.as(w.olga), newKey(t)
 	w.want("", w.signIn(sam, "sam", "staff"))
 	w.want("", w.grant(w.Store, sam, bus.GrantChange{MaxConnections: new(bus.ConnectionLimit(2))}))
@@ -212,7 +212,7 @@ func TestOwnerCannotLiftADormantRestriction(t *testing.T) {
 // Whatever an owner requests, a user whose grant isn't delegated never gets more than the admin gave.
 func TestOwnersRequestsNeverWidenAnAdminsGrant(t *testing.T) {
 	for seed := range uint64(60) {
-		w, random, sam := newShopTeam(t), rand.New(rand.NewPCG(seed, 0)), newKey(t)
+		w, random, sam := newShopWorld(t), rand.New(rand.NewPCG(seed, 0)), newKey(t)
 		w.want("", w.signIn(sam, "sam", []string{"staff", "guests"}[seed%2]))
 		request := func() bus.GrantChange {
 			requests := []bus.GrantChange{
@@ -246,7 +246,7 @@ func TestOwnersRequestsNeverWidenAnAdminsGrant(t *testing.T) {
 }
 
 func TestOwnersLeaveSpaceInARecord(t *testing.T) {
-	w := newShopTeam(t)
+	w := newShopWorld(t)
 	var long []string
 	for n := range 12 {
 		long = append(long, fmt.Sprintf("%s.%d", strings.Repeat("x", 100), n))
@@ -265,14 +265,14 @@ func TestOwnersLeaveSpaceInARecord(t *testing.T) {
 
 func TestOwnersGrantsEndWithTheirOwnership(t *testing.T) {
 	const tooLong = "cannot grant access beyond that"
-	for name, limit := range map[string]func(shopTeam) error{
-		"temporary owner": func(w shopTeam) error { return w.grant(w.Store, w.olga, w.until(time.Hour, asOwner)) },
-		"expiring user": func(w shopTeam) error {
+	for name, limit := range map[string]func(shopWorld) error{
+		"temporary owner": func(w shopWorld) error { return w.grant(w.Store, w.olga, w.until(time.Hour, asOwner)) },
+		"expiring user": func(w shopWorld) error {
 			return w.patch(w.olga, bus.UserPatch{Expires: true, ExpiresAt: new(w.State().Now.Add(time.Hour))})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newShopTeam(t)
+			w := newShopWorld(t)
 			olga, web, earlierInvite := w.as(w.olga), w.service("shop-web"), w.invite(w.olga, "shop-dan")
 			end := w.State().Now.Add(time.Hour)
 			w.want("", limit(w))
@@ -298,7 +298,7 @@ func TestOwnersGrantsEndWithTheirOwnership(t *testing.T) {
 }
 
 func TestGroupOwner(t *testing.T) {
-	w, gina := newShopTeam(t), newKey(t)
+	w, gina := newShopWorld(t), newKey(t)
 	w.want("", w.signIn(gina, "gina", "leads staff"))
 	w.want("", w.grant(w.as(gina), w.bob, asFull))
 	w.want("", errorOfChange(w.as(gina).CreateService(t.Context(), "shop", "shop-web", asFull)))
@@ -326,7 +326,7 @@ func TestGroupOwner(t *testing.T) {
 
 func TestHomeUserStaysConfined(t *testing.T) {
 	const confined = "with the home account shop"
-	w, ctx := newShopTeam(t), t.Context()
+	w, ctx := newShopWorld(t), t.Context()
 	web := w.service("shop-web")
 	carol, err := w.join(w.invite(w.olga, "shop-carol"))
 	w.want("", err)
@@ -354,7 +354,7 @@ func TestHomeUserStaysConfined(t *testing.T) {
 }
 
 func TestHandingOverAService(t *testing.T) {
-	w, ctx := newShopTeam(t), t.Context()
+	w, ctx := newShopWorld(t), t.Context()
 	home, token := bus.UserPatch{Home: "shop"}, bus.NewLoginToken{Account: "shop"}
 	w.want("", w.grant(w.Store, w.billing, asFull))
 	w.must(w.Store.GrantAccount(ctx, "stats", w.billing, asFull))
@@ -378,7 +378,7 @@ func TestHandingOverAService(t *testing.T) {
 }
 
 func TestNamesOfHomeUsers(t *testing.T) {
-	w, ctx := newShopTeam(t), t.Context()
+	w, ctx := newShopWorld(t), t.Context()
 	olga := w.as(w.olga)
 	w.must(w.Store.GrantAccount(ctx, "shop-eu", w.bob, asFull))
 	w.member("shop-outsider")
@@ -403,7 +403,7 @@ func TestNamesOfHomeUsers(t *testing.T) {
 }
 
 func TestCreatingAServiceTwiceChangesNothing(t *testing.T) {
-	w := newShopTeam(t)
+	w := newShopWorld(t)
 	web := w.service("shop-web")
 	before := encode(t, w.user(web))
 	if u := w.user(web); !u.KeyDisabled || !u.Machine || u.Home != "shop" || !u.IsDelegated("shop") {
@@ -418,7 +418,7 @@ func TestCreatingAServiceTwiceChangesNothing(t *testing.T) {
 }
 
 func TestAccountHasLimitedHomeUsersAndInvites(t *testing.T) {
-	w, ctx := newShopTeam(t), t.Context()
+	w, ctx := newShopWorld(t), t.Context()
 	var open bus.InviteCreated
 	for n := range record.MaxHomeInvites {
 		open = w.invite(w.olga, bus.Handle(fmt.Sprint("shop-p", n)))
@@ -439,7 +439,7 @@ func TestAccountHasLimitedHomeUsersAndInvites(t *testing.T) {
 }
 
 func TestOwnersInviteGivesOnlyTheirAccount(t *testing.T) {
-	w := newShopTeam(t)
+	w := newShopWorld(t)
 	storeRecord(t, w.Memory, access.RoomKey("ops"), bus.Room{V: bus.RoomVersion, ID: "ops", Status: bus.RoomActive, Creator: w.olga})
 	stats := bus.AccountAccess{Account: "stats", Mode: bus.AccountFull}
 	for name, edit := range map[string]func(*bus.NewInvite){
@@ -468,29 +468,29 @@ func TestOwnersInviteGivesOnlyTheirAccount(t *testing.T) {
 
 func TestInviteNeedsUninterruptedOwnership(t *testing.T) {
 	for name, c := range map[string]struct {
-		meanwhile func(shopTeam)
+		meanwhile func(shopWorld)
 		isValid   bool
 	}{
-		"a new limit": {func(w shopTeam) {
+		"a new limit": {func(w shopWorld) {
 			w.want("", w.grant(w.Store, w.olga, bus.GrantChange{MaxConnections: new(bus.ConnectionLimit(5))}))
 		}, true},
-		"a promotion to admin": {func(w shopTeam) { w.want("", w.patch(w.olga, bus.UserPatch{Role: new(bus.Admin)})) }, true},
-		"a demotion at the same instant": {func(w shopTeam) {
+		"a promotion to admin": {func(w shopWorld) { w.want("", w.patch(w.olga, bus.UserPatch{Role: new(bus.Admin)})) }, true},
+		"a demotion at the same instant": {func(w shopWorld) {
 			w.want("", w.grant(w.Store, w.olga, asFull))
 			w.want("", w.grant(w.Store, w.olga, asOwner))
 		}, false},
-		"an expiry that nobody recorded": {func(w shopTeam) {
+		"an expiry that nobody recorded": {func(w shopWorld) {
 			w.want("", w.grant(w.Store, w.olga, w.until(time.Hour, asOwner)))
 			w.pass(time.Hour)
 			w.want("", w.grant(w.Store, w.olga, asOwner))
 		}, false},
-		"a suspension": {func(w shopTeam) {
+		"a suspension": {func(w shopWorld) {
 			w.pass(time.Second)
 			w.must(w.Store.SuspendUser(t.Context(), w.olga))
 			w.must(w.Store.ResumeUser(t.Context(), w.olga))
 		}, false},
 	} {
-		w := newShopTeam(t)
+		w := newShopWorld(t)
 		created := w.invite(w.olga, "shop-carol")
 		c.meanwhile(w)
 		if _, err := w.join(created); (err == nil) != c.isValid {
@@ -503,7 +503,7 @@ func TestInviteNeedsUninterruptedOwnership(t *testing.T) {
 }
 
 func TestOwnerManagesOnlyTheAccountsLogins(t *testing.T) {
-	w, ctx := newShopTeam(t), t.Context()
+	w, ctx := newShopWorld(t), t.Context()
 	olga, web := w.as(w.olga), w.service("shop-web")
 	w.must(w.Store.SetIssuer(ctx, "prod", bus.IssuerSettings{URL: "https://kubernetes.example"}, false))
 	rule := func(account bus.AppAccount) bus.WorkloadRule {
@@ -540,7 +540,7 @@ func TestOwnerManagesOnlyTheAccountsLogins(t *testing.T) {
 }
 
 func TestOwnerLearnsNothingOutsideTheAccount(t *testing.T) {
-	w, ctx := newShopTeam(t), t.Context()
+	w, ctx := newShopWorld(t), t.Context()
 	foreign := w.must(w.Store.CreateService(ctx, "stats", "stats-web", asFull)).NewUser.Key
 	suspended := w.member("sue")
 	w.must(w.Store.SuspendUser(ctx, suspended))
@@ -569,20 +569,20 @@ func TestOwnerLearnsNothingOutsideTheAccount(t *testing.T) {
 }
 
 func TestFormerOwnerIsReported(t *testing.T) {
-	for name, leave := range map[string]func(shopTeam){
-		"demoted": func(w shopTeam) { w.want("", w.grant(w.Store, w.olga, asFull)) },
-		"revoked": func(w shopTeam) { w.must(w.Store.RevokeUser(t.Context(), w.olga)) },
-		"expired": func(w shopTeam) {
+	for name, leave := range map[string]func(shopWorld){
+		"demoted": func(w shopWorld) { w.want("", w.grant(w.Store, w.olga, asFull)) },
+		"revoked": func(w shopWorld) { w.must(w.Store.RevokeUser(t.Context(), w.olga)) },
+		"expired": func(w shopWorld) {
 			w.want("", w.grant(w.Store, w.olga, w.until(time.Minute, asOwner)))
 			w.pass(time.Minute)
 		},
-		"left the group": func(w shopTeam) {
+		"left the group": func(w shopWorld) {
 			w.want("", w.signIn(w.olga, "olga", "leads"))
 			w.want("", w.grant(w.Store, w.olga, bus.GrantChange{FollowGroups: true}))
 			w.want("", w.signIn(w.olga, "olga", "guests"))
 		},
 	} {
-		w := newShopTeam(t)
+		w := newShopWorld(t)
 		wantReport := func(when, want string) {
 			var got string
 			for _, d := range FormerOwners(w.State(), "") {
@@ -607,7 +607,7 @@ func TestFormerOwnerIsReported(t *testing.T) {
 }
 
 func TestOwnershipClosesNoConnection(t *testing.T) {
-	w := newShopTeam(t)
+	w := newShopWorld(t)
 	accountTag := func() string {
 		whole, _ := w.State().Access(w.olga)
 		scoped, _ := whole.ForLogin(access.Login{Account: "shop"}, w.State().Now)
@@ -621,7 +621,7 @@ func TestOwnershipClosesNoConnection(t *testing.T) {
 }
 
 func TestOwnersWaitForLevel13(t *testing.T) {
-	w, ctx := shopTeam{secretsWorld: newSecretsWorld(t)}, t.Context()
+	w, ctx := shopWorld{secretsWorld: newSecretsWorld(t)}, t.Context()
 	w.Level = stream.Level12
 	w.want("", w.grant(w.Store, w.billing, asFull))
 	homeInvite, ownerInvite := inviteToShop("shop-carol"), inviteToShop("carol")
