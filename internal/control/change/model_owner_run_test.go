@@ -431,7 +431,7 @@ func (r *ownerRun) compareWithTwin(s ownerStep, response any, err error) {
 	isSame := applies && (err == nil) == (twinErr == nil)
 	switch {
 	case isOtherTeams:
-	case concernsOtherTeamsUser && (err != nil || r.people[s.who].home == teamAccounts[otherTeam]) && !(applies && twinErr == nil):
+	case concernsOtherTeamsUser && (err != nil || r.people[s.who].home == teamAccounts[otherTeam]) && (!applies || twinErr != nil):
 	case !isSame && (s.isByAdmin() || concernsOtherTeamsUser):
 		r.twin = nil
 		return

@@ -15,10 +15,7 @@ import (
 	"unibus.internal/internal/natsd/logline"
 )
 
-var (
-	aliceKey = bus.UserKey{1}.NKey()
-	bobKey   = bus.UserKey{2}.NKey()
-)
+var aliceKey = bus.UserKey{1}.NKey()
 
 // logLine formats a line about alice as nats-server does: the client's name becomes part of the format.
 func logLine(clientName, format string, args ...any) string {

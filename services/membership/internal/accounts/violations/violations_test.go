@@ -148,7 +148,7 @@ func TestFileIsFollowedThroughRotation(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer file.Close()
+	defer func() { _ = file.Close() }()
 	_, _ = io.WriteString(file, "an old line\n")
 
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
