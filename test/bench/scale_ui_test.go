@@ -157,7 +157,7 @@ func (u *webUI) send(ctx context.Context, method, path, body string) (io.ReadClo
 		return nil, err
 	}
 	if response.StatusCode != http.StatusOK {
-		defer response.Body.Close()
+		defer func() { _ = response.Body.Close() }()
 		text, _ := io.ReadAll(response.Body)
 		return nil, fmt.Errorf("%s: %s", response.Status, text)
 	}
@@ -169,7 +169,7 @@ func (u *webUI) post(ctx context.Context, path, body string, result any) error {
 	if err != nil {
 		return err
 	}
-	defer response.Close()
+	defer func() { _ = response.Close() }()
 	return json.NewDecoder(response).Decode(result)
 }
 
@@ -179,7 +179,7 @@ func (u *webUI) readPage(ctx context.Context, page, section string) error {
 	if err != nil {
 		return err
 	}
-	defer events.Close()
+	defer func() { _ = events.Close() }()
 
 	for decoder := json.NewDecoder(events); ; {
 		var event struct {
@@ -205,7 +205,7 @@ func (u *webUI) stay(ctx context.Context, page string) error {
 	if err != nil {
 		return err
 	}
-	defer events.Close()
+	defer func() { _ = events.Close() }()
 
 	if _, err := io.Copy(io.Discard, events); ctx.Err() == nil {
 		return fmt.Errorf("the page's events ended early: %w", cmp.Or(err, io.EOF))
