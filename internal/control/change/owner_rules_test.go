@@ -363,7 +363,7 @@ func TestHandingOverAService(t *testing.T) {
 
 	w.want("disabled key", w.patch(w.billing, home))
 	w.want("", w.patch(w.billing, bus.UserPatch{DisableKey: true}))
-	w.want("another account", w.patch(w.billing, home))
+	w.want("access to account stats", w.patch(w.billing, home))
 	w.must(w.Store.RevokeAccount(ctx, "stats", w.billing))
 	forRooms := w.createToken(w.Store, bus.NewLoginToken{})
 	w.want("for rooms", w.patch(w.billing, home))

@@ -36,7 +36,7 @@ func (o userSetOptions) checkHomeFlags() error {
 	case o.patch.NoHome && isUsername:
 		return &clierr.UsageError{
 			Problem: fmt.Sprintf("--no-home needs the public key of %s instead of the username, because an owner of their account could "+
-				"have joined under that name. Ask the person for the key that `unibusctl whoami` shows them", o.user),
+				"have joined under that name. Get the key from the person: they can see it with `unibusctl whoami`", o.user),
 			Next: "unibusctl user set KEY --no-home",
 		}
 	}

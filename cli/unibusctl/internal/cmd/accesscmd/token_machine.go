@@ -44,7 +44,7 @@ func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m m
 // otherUsersTokenError returns the error for a member who asks for another user's token.
 func otherUsersTokenError(account bus.AppAccount) error {
 	return bus.E(bus.Forbidden, "only an admin or an owner of account %s may create a token for an application", account).
-		WithHint("ask one of them, or create a token for yourself: unibusctl token create --account %s", account)
+		WithHint("create a token for yourself with `unibusctl token create --account %s`, or ask one of them", account)
 }
 
 // addMachineAsAdmin adds the machine user m, unless it exists. That takes several requests, and several hosts may run the
