@@ -37,6 +37,16 @@ func (m machineAccess) withinOwnershipOf(owner caller) machineAccess {
 	return m
 }
 
+// serviceGrant returns the grant of a new service. Without permission flags that is full access, which a request with an
+// expiry has to name.
+func (m machineAccess) serviceGrant() bus.GrantChange {
+	grant := m.change
+	if grant.Rights == nil && grant.MaxConnections == nil {
+		grant.Rights = &bus.AccountRights{Mode: bus.AccountFull}
+	}
+	return grant
+}
+
 // addHomeService adds the machine user m to its account, unless the account has that user already. An existing user never
 // changes, so that a script that renews its token can't undo a revocation or a limit.
 func addHomeService(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m machineAccess) error {
@@ -49,7 +59,7 @@ func addHomeService(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m ma
 		return m.checkSamePermissions(a, validGrants(grant))
 	}
 
-	added, err := b.CreateService(ctx, account, m.username, m.change)
+	added, err := b.CreateService(ctx, account, m.username, m.serviceGrant())
 	if err != nil {
 		return err
 	}
@@ -92,7 +102,7 @@ func printOwnerTokenPlan(ctx context.Context, a *cmdutil.App, b cmdutil.Backend,
 		return bus.E(bus.NotFound, "account %s has no user %s", account, o.user).WithHint("unibusctl account show %s", account)
 	}
 
-	preview, err := b.PreviewService(ctx, account, o.machine.username, o.machine.change)
+	preview, err := b.PreviewService(ctx, account, o.machine.username, o.machine.serviceGrant())
 	if err != nil {
 		return err
 	}
