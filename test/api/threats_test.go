@@ -382,7 +382,7 @@ func (th *threatWorld) testRoutePermissionsByRole(t *testing.T) {
 		{"POST", "/v1/users/m-guest/grants/shop/preview", func(*team.Person) any { return jsonObject{} }, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"POST", "/v1/access/preview", func(*team.Person) any { return jsonObject{} }, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"POST", "/v1/app-accounts/shop/services/shop-matrix/preview", func(*team.Person) any { return jsonObject{} }, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
-		{"PUT", "/v1/app-accounts/shop/services/shop-matrix", func(*team.Person) any { return jsonObject{} }, [8]int{401, 401, 403, 403, 403, 403, 403, 201}},
+		{"PUT", "/v1/app-accounts/shop/services/shop-matrix", func(*team.Person) any { return jsonObject{} }, [8]int{401, 401, 403, 403, 403, 403, 403, 0}}, // TestAccountBoundary creates one
 		{"GET", "/v1/app-accounts", nil, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
 		{"GET", "/v1/app-accounts?user=m-guest", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"GET", "/v1/app-streams", nil, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
