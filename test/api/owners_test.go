@@ -3,6 +3,7 @@ package api
 import (
 	"fmt"
 	"net/http"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -249,10 +250,17 @@ func TestDemotionStopsOwnersRequests(t *testing.T) {
 		"DELETE /v1/users/erin/connections?app_account=otter",
 	}
 
+	// To anyone but an owner, the account's invites and logins don't exist.
+	namesHiddenObject := regexp.MustCompile(`/v1/(tokens|invites)/|^DELETE .*/workloads/`)
+
 	var requests sync.WaitGroup
 	for _, line := range lines {
+		want := http.StatusForbidden
+		if namesHiddenObject.MatchString(line) {
+			want = http.StatusNotFound
+		}
 		requests.Go(func() {
-			if r, err := w.API(1, owner).Send(t.Context(), parseRequest(line)); err != nil || r.Status != http.StatusForbidden {
+			if r, err := w.API(1, owner).Send(t.Context(), parseRequest(line)); err != nil || r.Status != want {
 				t.Errorf("%s by a demoted owner: %v %v", line, r, err)
 			}
 		})
