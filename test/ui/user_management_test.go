@@ -273,7 +273,7 @@ func (s *companySuite) checkDialogsFit(t *testing.T) {
 		{"onboard", "accounts/shop//access", "#onboard", "What this allows", []string{"mode", "patterns", "allow_publish", manyPatterns}},
 		{"invite", "accounts/shop//access", "#invite", "What this allows", []string{"mode", "patterns", "allow_publish", manyPatterns}},
 		{"token", "accounts/shop//tokens", "#new-token", "Create a login token", nil},
-		{"fleet", "fleets", "#new-fleet", "May publish on", []string{"topics", "some"}},
+		{"fleet", "fleets", "#new-fleet", "May publish on", []string{"room", "ops", "topics", "some"}},
 		{"member", "rooms/ops", "#add", "After", []string{"user", longName, "topics", "some", "subscribe", "a.> b.>"}},
 	} {
 		c.Eval("location.hash = " + quoteJS("#/"+tt.place))

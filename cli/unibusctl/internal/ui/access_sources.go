@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/access/consequence"
 )
 
 // accessSource is a single sign-on group or an open invite, through which people get access to an account.
@@ -18,6 +19,8 @@ type accessSource struct {
 	ExpiresAt *time.Time `json:"expires_at,omitempty"` // of an invite
 	ID        string     `json:"id,omitempty"`         // of a single-use invite that grants nothing but this account
 	HasHome   bool       `json:"home,omitempty"`       // the invite creates a home user, so the owners may withdraw it
+
+	Withdrawal string `json:"withdrawal,omitempty"` // what withdrawing the invite does
 }
 
 // loadAccessSources returns the groups and open invites that grant an account. An owner sees only the invites whose
@@ -66,6 +69,7 @@ func inviteSources(invites []bus.InviteInfo, account bus.AppAccount, now time.Ti
 		}
 		if len(invite.Accounts) == 1 && len(invite.Rooms) == 0 && invite.Role == bus.Member && invite.Reusable == nil {
 			source.ID = invite.ID
+			source.Withdrawal = consequence.DescribeWithdrawal(invite)
 		}
 		sources = append(sources, source)
 	}

@@ -91,7 +91,6 @@ var actions = map[string]action{
 	"publish":    newAction(publishOnTopic),
 	"payloads":   newAction(readPayloads),
 	"repair":     newAction(repairQueue),
-	"fleet":      newAction(createFleetInvite),
 	"close":      accessChange(closeConnection),
 	"grant":      accessChangeWithNotes(grantAccount),
 	"ungrant":    accessChangeWithNotes(revokeAccount),

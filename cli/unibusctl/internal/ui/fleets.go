@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/access/consequence"
 	"unibus.internal/internal/wording"
 )
 
@@ -15,6 +16,9 @@ type inviteRow struct {
 	bus.InviteInfo
 	State  string         `json:"state"`
 	Grants []invitedGrant `json:"grants"`
+
+	Withdrawal string `json:"withdrawal"`        // what withdrawing the invite does
+	Creator    string `json:"creator,omitempty"` // only set by describeOpenInvites
 }
 
 type invitedGrant struct {
@@ -28,7 +32,7 @@ func isInviteOpen(i bus.InviteInfo, now time.Time) bool {
 
 // describeInvite converts an invite for display, describing its state as unibusctl invite list does.
 func describeInvite(invite bus.InviteInfo, now time.Time) inviteRow {
-	row := inviteRow{InviteInfo: invite, State: string(invite.Status)}
+	row := inviteRow{InviteInfo: invite, State: string(invite.Status), Withdrawal: consequence.DescribeWithdrawal(invite)}
 	for _, grant := range invite.Accounts {
 		row.Grants = append(row.Grants, invitedGrant{grant.Account, describePermissions(grant.AccountRights)})
 	}
@@ -144,28 +148,6 @@ func listHosts(users []bus.UserInfo, open bus.ConnectionList, lastSeen map[strin
 		return cmp.Or(cmp.Compare(rank[a.State], rank[b.State]), cmp.Compare(a.Handle, b.Handle))
 	})
 	return hosts
-}
-
-// fleetInviteRequest describes a reusable invite for a fleet of hosts.
-type fleetInviteRequest struct {
-	Rooms    []bus.InvitedRoom `json:"rooms"`
-	Hours    int               `json:"for"` // how long the invite can be used
-	Reusable bus.InviteReuse   `json:"reusable"`
-}
-
-// createFleetInvite creates a reusable invite, and returns the command that each host runs.
-func createFleetInvite(ctx context.Context, s *server, in fleetInviteRequest) (any, error) {
-	defer s.accessChanged.notify()
-	invite, err := s.API.CreateInvite(ctx, bus.NewInvite{
-		Role: bus.Member, Rooms: in.Rooms, TTL: time.Duration(in.Hours) * time.Hour, Reusable: &in.Reusable,
-	})
-	if err != nil {
-		return nil, err
-	}
-
-	joinCommand, err := s.JoinCommand(ctx, invite.Token)
-	joinCommand += " --retry 10m" // as in unibusctl invite create, because hosts may boot while nodes are down
-	return map[string]any{"line": joinCommand, "until": invite.ExpiresAt}, err
 }
 
 // loadConnections returns the connections that match q, sorted by username. Text that the clients supply is made printable.

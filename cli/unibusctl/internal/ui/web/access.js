@@ -7,6 +7,7 @@ import { editPermissions, grantAccess } from "./grant.js";
 import { describeUse } from "./in_use.js";
 import { inviteButton } from "./invite.js";
 import { onboardButton } from "./onboarding.js";
+import { withdrawButton } from "./open_invites.js";
 import { fixedPreview, pinnedWarning } from "./preview.js";
 import { remark, showRights } from "./rights.js";
 import { byTime } from "./sorting.js";
@@ -21,8 +22,8 @@ import { statePlate, userStateOf } from "./status.js";
  * @typedef {{app_account: string, nkey: string, handle: string, rights: Rights, form: Form, periods: Period[], user_status: string,
  *   user_expired?: boolean, expires_at: string | null, default: boolean, granted_by: string, max_connections?: number, ended?: boolean,
  *   limited?: boolean, owner?: boolean, delegated?: boolean, home?: boolean, machine?: boolean}} Access
- * @typedef {{kind: string, name: string, rights: Rights, state?: string, expires_at?: string, id?: string, home?: boolean}} Source a group
- *   or an open invite
+ * @typedef {{kind: string, name: string, rights: Rights, state?: string, expires_at?: string, id?: string, home?: boolean,
+ *   withdrawal?: string}} Source a group or an open invite
  */
 
 /** @param {string | null} at */
@@ -100,7 +101,7 @@ export function showGrants(page, account, top) {
   /** @param {Access | Source} r */
   function buttonsOf(r) {
     if (!("kind" in r)) return mayChange(r) && grantButtons(r, top);
-    return r.id && (top.admin || r.home) && dangerButton("withdraw-" + r.id, "Withdraw", () => withdraw(r));
+    return r.id && (top.admin || r.home) && withdrawButton(r, r.name);
   }
 
   const owner = ownerColumn(account, top, grants);
@@ -142,13 +143,5 @@ function endAccess(grant, top) {
     title: `End the access of ${handle} to ${account}?`, yes: "End access", keep: "Keep", bad: true, fields: [preview],
     text: "This closes their connections to the account, and permanently ends their login tokens and workload logins for it. The account's streams are kept.",
     act: (_, out) => change(out, "ungrant", { account, user }),
-  });
-}
-
-/** @param {Source} invite */
-function withdraw({ id, name }) {
-  ask({
-    title: `Withdraw the invite for ${name}?`, text: "The command that you sent them stops working permanently.", yes: "Withdraw", keep: "Keep", bad: true,
-    act: async () => { await act("withdraw", { id }); },
   });
 }

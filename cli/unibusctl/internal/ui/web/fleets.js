@@ -1,7 +1,9 @@
 // The fleets page: reusable invites with their hosts, and who is absent.
 import { choice, cmd, field, when } from "./dom.js";
 import { act } from "./call.js";
-import { age, ask, button, count, dangerButton, el, foreign, headline, layOut, plural, reveal, rowLink, showList, silentNodes, soft, unavailable, userTabs, valueOf } from "./parts.js";
+import { accountFields } from "./invite.js";
+import { withdrawButton } from "./open_invites.js";
+import { age, ask, button, count, el, foreign, headline, layOut, plural, reveal, rowLink, showList, silentNodes, soft, unavailable, userTabs, valueOf } from "./parts.js";
 import { showRights } from "./rights.js";
 import { byAge, byTime } from "./sorting.js";
 import { describeTopics, readTopics, topicFields } from "./topics.js";
@@ -11,7 +13,7 @@ import { describeTopics, readTopics, topicFields } from "./topics.js";
 /** @import {Topics} from "./topics.js" */
 /**
  * @typedef {{id: string, status: string, state: string, uses?: number, expires_at: string, reusable: {handles: string, max_uses: number},
- *   rooms: {room: string, role: string, topics?: Topics}[], grants: {app_account: string, rights: Rights}[] | null}} Invite
+ *   rooms: {room: string, role: string, topics?: Topics}[], grants: {app_account: string, rights: Rights}[] | null, withdrawal: string}} Invite
  * @typedef {{handle: string, invite: string, state: string, node: string, last_seen: string | null}} Host
  * @typedef {{invites: Invite[], hosts: Host[], missing: string[]}} Page
  */
@@ -65,36 +67,39 @@ function showInvites(invites, hosts, top) {
     { title: "Absent", class: "n", sort: i => hostsOf(i).filter(h => h.state === "absent").length, cell: i => count(hostsOf(i).filter(h => h.state === "absent").length) },
     { title: "Valid until", class: "n wide", sort: i => i.status === "open" ? byTime(i.expires_at) : null, cell: i => i.status === "open" ? when(i.expires_at) : soft("–") },
   ];
-  if (top.admin) columns.push({ title: "", class: "acts", cell: i => i.status === "open" && dangerButton("withdraw-" + i.id, "Withdraw", () => withdraw(i)) });
+  if (top.admin) columns.push({ title: "", class: "acts", cell: i => i.status === "open" && withdrawButton(i, i.reusable.handles) });
   showList({
     id: "invites", title: "Reusable invites", rows: invites, columns, words: i => `${i.reusable.handles} ${i.id} ${i.state}`,
     empty: "With a reusable invite, many hosts enrol themselves, each with a key of its own.",
   });
 }
 
-/** @param {Invite} invite */
-function withdraw(invite) {
-  ask({
-    title: `Withdraw the invite for ${invite.reusable.handles}?`, text: "No more hosts can join with it. Those that have joined stay.",
-    yes: "Withdraw", keep: "Keep", bad: true, act: async () => { await act("withdraw", { id: invite.id }); },
-  });
+/** Returns the fields for a room, which may stay empty, and for the hosts' role and topics in it. */
+function roomFields() {
+  const room = /** @type {HTMLInputElement} */ (el("input", { name: "room", autocomplete: "off" }));
+  const details = el("div", { class: "pair", hidden: true }, field("Role there", choice("role", { writer: "writer", reader: "reader" }, "writer")), topicFields());
+  room.oninput = () => { details.hidden = !room.value.trim(); };
+
+  /** @param {HTMLFormElement} form */
+  const read = form => details.hidden ? [] : [{ room: room.value.trim(), role: valueOf(form, "role"), ...readTopics(form) }];
+  return { elements: [field("Room that they join (optional)", room), details], read };
 }
 
 function create() {
-  ask({
-    title: "Create a reusable invite", yes: "Create invite",
-    fields: [
-      field("Handles of the hosts", el("input", { name: "handles", required: true, placeholder: "web-*", autocomplete: "off" })),
+  const handles = /** @type {HTMLInputElement} */ (el("input", { name: "handles", required: true, placeholder: "web-*", autocomplete: "off" }));
+  const accounts = accountFields(handles);
+  const room = roomFields();
+  const parts = el("div", { class: "permissions" },
+    el("div", { class: "pair" }, field("Handles of the hosts", handles),
       field("Uses", el("input", { name: "uses", type: "number", required: true, min: 1, value: 10 })),
-      field("Valid for", choice("hours", { 24: "a day", 720: "30 days", 8760: "a year" }, "24")),
-      field("Room", el("input", { name: "room", required: true, autocomplete: "off" })),
-      field("Role there", choice("role", { writer: "writer", reader: "reader" }, "writer")), topicFields(),
-    ],
+      field("Valid for", choice("hours", { 24: "a day", 720: "30 days", 8760: "a year" }, "24"))),
+    accounts.elements, room.elements);
+  ask({
+    title: "Create a reusable invite", yes: "Create invite", fields: [parts],
     act: async (form, out) => {
-      const made = await act("fleet", {
-        reusable: { handles: valueOf(form, "handles"), max_uses: Number(valueOf(form, "uses")) }, for: Number(valueOf(form, "hours")),
-        rooms: [{ room: valueOf(form, "room"), role: valueOf(form, "role"), ...readTopics(form) }],
-      });
+      const reusable = { handles: handles.value.trim(), max_uses: Number(valueOf(form, "uses")) };
+      const made = await act("invite", { reusable, role: "member", valid_for: Number(valueOf(form, "hours")), rooms: room.read(form), ...accounts.read() });
+      parts.remove();
       return reveal(form, out, el("p", {}, `Each host runs this line. It is shown only now, and valid until ${when(made.until)}.`), cmd(made.line));
     },
   });

@@ -35,7 +35,7 @@ function checkboxes(name, legend, values, checked) {
 const checkedIn = (part, name) => [...part.querySelectorAll(`[name=${name}]:checked`)].map(box => /** @type {HTMLInputElement} */ (box).value);
 
 /** Returns the fields for accounts and their permissions. @param {HTMLInputElement} username @param {string} [account] is selected at first */
-function accountFields(username, account) {
+export function accountFields(username, account) {
   const list = el("div", {}, el("p", { class: "soft" }, "Loading the accounts…"));
   const permissions = permissionFields();
   const preview = livePreview("permissions-preview", async () => describeChoice(permissions.read(), username.value.trim(), chosen()));

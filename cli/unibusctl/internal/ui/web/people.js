@@ -5,8 +5,8 @@ import { act } from "./call.js";
 import { consequences, ownersIn, previewRevoke } from "./consequences.js";
 import * as diagnosis from "./diagnosis.js";
 import { inviteButton } from "./invite.js";
+import { openInvites } from "./open_invites.js";
 import { userTabs } from "./parts.js";
-import { showRights } from "./rights.js";
 import { editUser } from "./roles.js";
 import { secretButtons } from "./secrets.js";
 import { describeTopics } from "./topics.js";
@@ -54,16 +54,7 @@ function users() {
   put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, all.say), top.admin && inviteButton(top)));
   showUsers(all.users, [
     all.missing.length > 0 && el("p", { class: "soft" }, `${all.missing.join(" and ")} did not answer: who is connected there is not known.`),
-    el("h2", {}, "Invites"),
-    all.invites.length ? el("table", {}, el("tbody", {}, all.invites.map(i => el("tr", {}, el("td", {}, el("bdi", {}, i.reusable ? `${i.reusable.handles} (${i.uses || 0} of ${i.reusable.max_uses} uses)` : i.handle || "any name"), el("small", {}, i.role !== "member" && " as " + i.role, i.rooms.length ? " into " + i.rooms.map(r => r.room).join(", ") : ""),
-      i.grants?.map(g => el("div", {}, "account " + g.app_account, " ", showRights(g.rights)))),
-      el("td", { class: "soft" }, i.state !== "open" ? el("bdi", {}, i.state) : (i.uses ? "" : "not used yet, ") + "valid until " + when(i.expires_at)), el("td", {}, top.admin && el("button", { id: "withdraw-" + i.id, class: "btn small bad", onclick: e => withdraw(e.target, i.id) }, "Withdraw")))))) :
-      el("p", { class: "soft" }, "None is open.")]);
-}
-
-async function withdraw(button, id) {
-  button.disabled = true;
-  await act("withdraw", { id }).catch(fault => { button.after(trouble(fault)); button.disabled = false; });
+    openInvites(all.invites, top)]);
 }
 
 function person() {

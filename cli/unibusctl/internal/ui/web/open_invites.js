@@ -1,0 +1,49 @@
+// The invites that can still be used, and the dialog that withdraws one.
+import { lasts, when } from "./dom.js";
+import { act } from "./call.js";
+import { ask, dangerButton, el, foreign } from "./parts.js";
+import { remark, showRights } from "./rights.js";
+
+/** @import {Top} from "./parts.js" */
+/** @import {Rights} from "./rights.js" */
+/**
+ * @typedef {{id: string, state: string, handle?: string, role: string, rooms: {room: string}[], uses?: number, expires_at: string,
+ *   reusable?: {handles: string, max_uses: number}, grants: {app_account: string, rights: Rights}[] | null, access_seconds?: number,
+ *   access_until?: string, creator?: string, taken_over_from?: string, withdrawal: string}} OpenInvite see inviteRow in fleets.go
+ */
+
+/** @param {{id?: string, withdrawal?: string}} invite @param {string} name whom the invite is for */
+export const withdrawButton = ({ id, withdrawal }, name) => dangerButton("withdraw-" + id, "Withdraw", () => ask({
+  title: `Withdraw the invite for ${name}?`, text: withdrawal, yes: "Withdraw", keep: "Keep", bad: true,
+  act: async () => { await act("withdraw", { id }); },
+}));
+
+/** @param {OpenInvite} invite */
+const inviteeOf = invite => invite.reusable?.handles ?? (invite.handle || "any name");
+
+/** @param {OpenInvite} invite */
+function describeAccessEnd({ access_seconds: seconds, access_until: end }) {
+  if (seconds) return `Their access expires ${lasts(1000 * seconds)} after they join.`;
+  return end ? `Their access expires ${when(end)}.` : "Their access has no expiry.";
+}
+
+/** @param {OpenInvite} invite */
+const describeCreator = ({ creator, taken_over_from: former }) => creator ? `${former ? "Taken over" : "Created"} by ${creator}. ` : "";
+
+/** @param {OpenInvite} invite @param {Top} top */
+function showInvite(invite, top) {
+  const { reusable, uses = 0, role, rooms, state } = invite;
+  const name = inviteeOf(invite) + (reusable ? ` (${uses} of ${reusable.max_uses} uses)` : "");
+  return el("tr", {},
+    el("td", {}, foreign(name), el("small", {}, role !== "member" && " as " + role, rooms.length > 0 && " into " + rooms.map(r => r.room).join(", ")),
+      invite.grants?.map(g => el("div", {}, "account " + g.app_account, " ", showRights(g.rights))),
+      " ", remark(describeCreator(invite) + describeAccessEnd(invite))),
+    el("td", { class: "soft" }, state === "open" ? `${uses ? "" : "not used yet, "}valid until ${when(invite.expires_at)}` : foreign(state)),
+    el("td", {}, top.admin && withdrawButton(invite, inviteeOf(invite))));
+}
+
+/** @param {OpenInvite[]} invites @param {Top} top */
+export const openInvites = (invites, top) => [
+  el("h2", {}, "Invites"),
+  invites.length ? el("table", { id: "open-invites" }, el("tbody", {}, invites.map(invite => showInvite(invite, top)))) : el("p", { class: "soft" }, "None is open."),
+];
