@@ -32,6 +32,13 @@ const (
 	fileSealedChunk   = FileChunk + fileChunkOverhead
 )
 
+// FileContentSize returns the size of an encrypted file's content, given the size of the encrypted file. It needs no key.
+func FileContentSize(encryptedSize int64) int64 {
+	allChunks := encryptedSize - fileHeaderSize - ed25519.SignatureSize
+	chunkCount := (allChunks + fileSealedChunk - 1) / fileSealedChunk
+	return max(0, allChunks-chunkCount*fileChunkOverhead)
+}
+
 // File encrypts one file for a room, as a stream. It can do so repeatedly: the same content always gives the same
 // bytes. Only one goroutine may use it. The format is:
 //

@@ -49,6 +49,9 @@ func TestFile(t *testing.T) {
 		again, err := io.ReadAll(f.Encrypt(iotest.HalfReader(bytes.NewReader(content))))
 		must(t, err)
 		chunks := max(1, (size+FileChunk-1)/FileChunk)
+		if got := FileContentSize(int64(len(raw))); got != int64(size) {
+			t.Errorf("%d bytes are reported as %d", size, got)
+		}
 		if want := fileHeaderSize + size + chunks*fileChunkOverhead + 64; len(raw) != want || !bytes.Equal(raw, again) {
 			t.Errorf("%d bytes became %d, want %d; the same again: %v", size, len(raw), want, bytes.Equal(raw, again))
 		}

@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/seal"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/dialog"
@@ -27,17 +28,17 @@ func withFiles(a *cmdutil.App, do func(m cmdutil.MemberClient) error) error {
 	return cmdutil.WithMemberClient(a, "files are available only to room members, through the API", do)
 }
 
-// publishEncryptionKey publishes the member's public encryption key if the room is encrypted, so that an owner can
-// encrypt the room's key for them.
-func publishEncryptionKey(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, id bus.RoomID) error {
+// prepareTransfer reports whether a room is encrypted. If so, it publishes the member's public encryption key, so that
+// an owner can encrypt the room's key for them.
+func prepareTransfer(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, id bus.RoomID) (isEncrypted bool, err error) {
 	ctx, cancel := a.WithTimeout(ctx, dialog.ChangeTimeout)
 	defer cancel()
 	room, err := m.API.RoomInfo(ctx, id)
 	if err != nil || !room.Encrypted {
-		return err
+		return false, err
 	}
 	_, err = m.Keys.PublishEncryptionKey(ctx)
-	return err
+	return true, err
 }
 
 type roomPutOptions struct {
@@ -101,12 +102,13 @@ func putFiles(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o roo
 		pathByName[f.name] = path
 	}
 
-	if err := publishEncryptionKey(ctx, a, m, o.room); err != nil {
+	isEncrypted, err := prepareTransfer(ctx, a, m, o.room)
+	if err != nil {
 		return err
 	}
 
 	for storedCount, f := range files {
-		if err := putFile(ctx, a, m, o, f); err != nil {
+		if err := putFile(ctx, a, m, o, f, isEncrypted); err != nil {
 			if len(files) > 1 {
 				a.Infof("%d of %s stored before file %s failed", storedCount, wording.CountWere(len(files), "file"), f.name)
 			}
@@ -117,12 +119,15 @@ func putFiles(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o roo
 }
 
 // putFile uploads one file with a progress line, and prints the result.
-func putFile(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o roomPutOptions, f upload) error {
+func putFile(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o roomPutOptions, f upload, isEncrypted bool) error {
 	progress := a.Progress(string(f.name))
 	change, err := m.API.PutBlob(ctx, o.room, f.name, f, client.BlobOptions{Replace: o.replace, Progress: progress.Update, Keys: m.Keys})
 	progress.Clear()
 	if err != nil {
 		return err
+	}
+	if isEncrypted {
+		change.Blob.Size = seal.FileContentSize(change.Blob.Size)
 	}
 	return printFileChange(a, change, "stored", "already there")
 }
@@ -208,7 +213,7 @@ func roomGetCommand(a *cmdutil.App) *cli.Command {
 // getFile downloads a file from a room to o.path, or to stdout if that is "-". The local file appears only once the
 // download has succeeded.
 func getFile(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o roomGetOptions) error {
-	if err := publishEncryptionKey(ctx, a, m, o.room); err != nil {
+	if _, err := prepareTransfer(ctx, a, m, o.room); err != nil {
 		return err
 	}
 
@@ -275,6 +280,16 @@ func listFiles(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, id b
 		return err
 	}
 
+	room, err := m.API.RoomInfo(ctx, id)
+	if err != nil {
+		return err
+	}
+	if room.Encrypted { // the quota still counts the encrypted bytes
+		for i, f := range list.Blobs {
+			list.Blobs[i].Size = seal.FileContentSize(f.Size)
+		}
+	}
+
 	var members []bus.MemberInfo
 	if !a.JSON && len(list.Blobs) > 0 {
 		members, _ = m.API.Members(ctx, id, true /* include former members */) // on error, the table shows keys instead of names
@@ -310,19 +325,29 @@ func roomRemoveFileCommand(a *cmdutil.App) *cli.Command {
 			return parseRoomAndName(c)
 		},
 		Action: func(c *cli.Context) error {
-			return withFiles(a, func(m cmdutil.MemberClient) error {
-				if err := a.Confirm(fmt.Sprintf("delete file %s from room %s for all its members?", name, id)); err != nil {
-					return err
-				}
-
-				ctx, cancel := a.WithTimeout(c.Context, dialog.ChangeTimeout)
-				defer cancel()
-				change, err := m.API.DeleteBlob(ctx, id, name)
-				if err != nil {
-					return err
-				}
-				return printFileChange(a, change, "deleted", "not there")
-			})
+			return withFiles(a, func(m cmdutil.MemberClient) error { return deleteFile(c.Context, a, m, id, name) })
 		},
 	}
+}
+
+// deleteFile asks for confirmation, and then deletes a file from a room.
+func deleteFile(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, id bus.RoomID, name bus.BlobName) error {
+	if err := a.Confirm(fmt.Sprintf("delete file %s from room %s for all its members?", name, id)); err != nil {
+		return err
+	}
+
+	ctx, cancel := a.WithTimeout(ctx, dialog.ChangeTimeout)
+	defer cancel()
+	room, err := m.API.RoomInfo(ctx, id)
+	if err != nil {
+		return err
+	}
+	change, err := m.API.DeleteBlob(ctx, id, name)
+	if err != nil {
+		return err
+	}
+	if room.Encrypted {
+		change.Blob.Size = seal.FileContentSize(change.Blob.Size)
+	}
+	return printFileChange(a, change, "deleted", "not there")
 }
