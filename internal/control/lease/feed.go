@@ -60,12 +60,15 @@ func (v *View) followStream(ctx context.Context) {
 	for ctx.Err() == nil {
 		// Choose the request timeout. Just after a working feed has stopped, the lease is still valid but running out.
 		// That is urgent, so keep the timeout short, to leave time for retries. Otherwise, as at startup, double it
-		// with each attempt. It starts short because there may be no leader yet.
+		// with each attempt.
 		isUrgent := v.cfg.Now().Sub(lastWorkedAt) < v.cfg.Lease
 		reqTimeout := urgentRequestTimeout
 		if !isUrgent {
 			reqTimeout = growingTimeout
 			growingTimeout = min(2*growingTimeout, stream.APITimeout)
+		}
+		if !isUrgent && v.cfg.Lease != 0 { // a service has nothing else to do, but a command must report the outage
+			stream.AwaitElections(ctx, v.js, usersStream)
 		}
 
 		node, err := v.runFeed(ctx, reqTimeout, isUrgent, &picker) // blocks until the feed fails; node is "" if it got no consumer

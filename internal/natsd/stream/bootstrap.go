@@ -35,6 +35,11 @@ func Bootstrap(ctx context.Context, nc *nats.Conn, timeout time.Duration, progre
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
+	var names []string
+	for _, definition := range NewestLevel.Definitions() {
+		names = append(names, definition.Name)
+	}
+
 	lastReason := ""
 	for lookupTimeout := firstLookupTimeout; ; {
 		err := bootstrapOnce(ctx, js, lookupTimeout)
@@ -48,6 +53,7 @@ func Bootstrap(ctx context.Context, nc *nats.Conn, timeout time.Duration, progre
 		}
 		if errors.Is(err, context.DeadlineExceeded) { // the server may just be slow, rather than without a leader
 			lookupTimeout = min(2*lookupTimeout, requestTimeout)
+			AwaitElections(ctx, js, names...)
 		}
 
 		select {

@@ -17,19 +17,13 @@ const (
 	notFoundRetryInterval = 200 * time.Millisecond
 )
 
-// nonexistentConsumer is a consumer name that is never used. Find tries to delete it to get an answer from the JetStream
-// meta leader.
-const nonexistentConsumer = "unibus-nobody"
-
 // Find looks up a stream by name. It returns jetstream.ErrStreamNotFound only after confirming that the stream doesn't
 // exist, because a server that is still starting also reports existing streams as not found. To confirm it, Find asks
 // the JetStream meta leader, which alone knows all streams, and retries.
 func Find(ctx context.Context, js jetstream.JetStream, name string) (jetstream.Stream, error) {
 	s, err := js.Stream(ctx, name)
 	for attempt := 1; errors.Is(err, jetstream.ErrStreamNotFound); attempt++ {
-		// Try to delete a consumer that doesn't exist. Only the meta leader answers this request, and every service's
-		// key is allowed to make it.
-		switch leaderErr := js.DeleteConsumer(ctx, name, nonexistentConsumer); {
+		switch leaderErr := askMetaLeader(ctx, js, name); {
 		case errors.Is(leaderErr, jetstream.ErrStreamNotFound): // the leader agrees
 		case errors.Is(leaderErr, jetstream.ErrConsumerNotFound):
 			return nil, bus.E(bus.Unavailable, "stream %s exists, and its servers are still starting",
