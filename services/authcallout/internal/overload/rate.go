@@ -1,46 +1,45 @@
 package overload
 
 import (
+	"math"
 	"time"
 
 	"unibus.internal/internal/health/pacing"
 )
 
-// The rate rises while test logins are fast and falls when they are slow, so that it settles before clients time out.
+// A test login's time is the length of the server's queue. In each sample, the rate changes by these factors for every
+// second by which the queue differs from targetLogin, and for every second by which it has grown. The second term acts
+// before the queue is long, which keeps the rate from overshooting.
 const (
-	fastLogin = 250 * time.Millisecond
-	slowLogin = 500 * time.Millisecond
+	targetLogin = 400 * time.Millisecond
+	lengthGain  = 0.4
+	growthGain  = 0.8
 )
-
-// firstRate is the first guess at a node's capacity, in new connections per second. Two shared cores can handle it.
-const firstRate = 200
 
 // These times count samples, so that neither a pause nor a clock change shortens them.
 const (
-	// adjustAfter gives a new rate time to take effect.
-	adjustAfter = 2
 	// endWhenQuietAfter outlasts the pause that clients make between attempts.
-	endWhenQuietAfter = 15
+	endWhenQuietAfter = 15 * samplesPerSecond
 	// endAfter ends pacing even if connections keep arriving. Otherwise anyone could prolong it by using up the rate.
-	endAfter = 180
+	endAfter = 180 * samplesPerSecond
 )
 
 // controller chooses the rate from a series of samples. It does no I/O.
 //
-// It searches for the node's capacity much as TCP does for a link's. The rate doubles until a test login is slow, and
-// changes in smaller steps from then on. Whenever a test login is late, the rate drops to the minimum until the server
-// has worked off its backlog.
+// The storm itself measures the node: the time that the server takes to work off its backlog gives the first rate. From
+// there the rate settles where the server is always busy, but no client times out.
 type controller struct {
 	maxRate int // 0: pacing is off, and the overload is only reported
 
-	isActive      bool // the node is overloaded or recovering
-	rate          int  // new connections per second to allow
-	resumeRate    int  // the rate to allow once the server has worked off its backlog; 0 if there is no backlog
-	hasFoundLimit bool // some rate has been too high
+	isActive   bool    // the node is overloaded or recovering
+	hasBacklog bool    // clients that were let in now would time out in the queue, and only add to it
+	rate       int     // new connections per second to allow
+	idealRate  float64 // rate follows it in steps, because each change reloads the firewall rule
 
-	samplesSinceChange, fastLogins, samplesSinceOverload int // fastLogins counts consecutive fast test logins
+	lastLoginTime        time.Duration
+	samplesSinceOverload int
 
-	// recentDemand is a ring buffer with one entry for each recent sample: the number of new connections minus the
+	// recentDemand is a ring buffer with one entry for each recent sample: the new connections per second minus the
 	// quietLimit at that time. A negative sum means that clients are hardly using the allowed rate.
 	recentDemand [endWhenQuietAfter]int
 }
@@ -49,55 +48,44 @@ type controller struct {
 // rate) starts at an overload. The rate then falls or rises depending on how long the test logins take, and pacing
 // stops when the storm of connections is over.
 func (c *controller) observe(s sample) {
-	if !c.isActive {
-		if s.isOverloaded {
-			*c = controller{maxRate: c.maxRate, isActive: true}
-			c.waitForBacklog(firstRate)
-		}
+	if !c.isActive && !s.isOverloaded {
 		return
 	}
 
-	c.samplesSinceChange++
-	c.fastLogins = countUnlessReset(c.fastLogins, s.loginTime > fastLogin)
-	c.samplesSinceOverload = countUnlessReset(c.samplesSinceOverload, s.isOverloaded)
-	c.recentDemand[c.samplesSinceOverload%len(c.recentDemand)] = s.opened - c.quietLimit()
+	c.isActive = true
+	c.samplesSinceOverload++
+	if s.isOverloaded {
+		c.samplesSinceOverload = 0
+	}
+	c.recentDemand[c.samplesSinceOverload%len(c.recentDemand)] = s.perSecond() - c.quietLimit()
 
 	if c.isQuiet() || c.samplesSinceOverload >= endAfter {
 		*c = controller{maxRate: c.maxRate} // stop pacing
 		return
 	}
 	c.adjustRate(s)
+	c.lastLoginTime = s.loginTime
 }
 
-// adjustRate changes the rate according to the sample's test login. It only raises a rate that clients are using,
-// because a fast login says nothing about a rate that hasn't been tried.
+// adjustRate changes the rate according to the sample's test login.
 func (c *controller) adjustRate(s sample) {
 	switch {
-	case c.resumeRate != 0:
-		if s.loginTime < slowLogin { // the backlog is nearly gone
-			c.setRate(c.resumeRate)
-			c.resumeRate = 0
+	case s.isOverloaded:
+		c.hasBacklog = true
+		c.setRate(pacing.MinRate)
+	case !c.hasBacklog:
+		room := (targetLogin - s.loginTime).Seconds()
+		if s.perSecond() <= c.rate/2 { // a fast login says nothing about a rate that clients aren't using
+			room = min(room, 0)
 		}
-	case s.loginTime >= lateAfter:
-		c.hasFoundLimit = true
-		c.waitForBacklog(c.rate / 2)
-	case !c.hasFoundLimit && s.loginTime <= fastLogin:
-		// Double what has really arrived, because the firewall applies a new rate up to a second late.
-		c.setRate(max(c.rate, 2*min(s.opened, c.rate)))
-	case c.samplesSinceChange < adjustAfter: // give the last change time to take effect
-	case s.loginTime >= slowLogin:
-		c.hasFoundLimit = true
-		c.setRate(c.rate * 4 / 5)
-	case c.fastLogins >= adjustAfter && s.opened > c.rate/2:
-		c.setRate(c.rate * 4 / 3)
+		growth := (s.loginTime - c.lastLoginTime).Seconds()
+		c.setRate(c.idealRate * math.Exp(lengthGain*room-growthGain*growth))
+	case s.loginTime < slowLogin:
+		// The server has been busy ever since the last fast login, which shows what it can do. Allow half, because a
+		// login costs more if its client stays.
+		c.hasBacklog = false
+		c.setRate(float64(s.sinceFastLogin.perSecond()) / 2)
 	}
-}
-
-// waitForBacklog lowers the rate to the minimum, until the server has caught up and resumeRate takes effect. Clients
-// that were let in now would time out in the queue, and only add to it.
-func (c *controller) waitForBacklog(resumeRate int) {
-	c.resumeRate = max(pacing.MinRate, resumeRate)
-	c.setRate(pacing.MinRate)
 }
 
 // isQuiet reports whether clients have stopped using the allowed connection rate: there has been no overload for a
@@ -114,18 +102,14 @@ func (c *controller) isQuiet() bool {
 	return c.samplesSinceOverload >= endWhenQuietAfter && total < 0
 }
 
-// quietLimit returns the number of new connections per sample below which the current rate counts as unused.
+// quietLimit returns the number of new connections per second below which the current rate counts as unused.
 func (c *controller) quietLimit() int { return max(c.rate/4, pacing.MinRate/2) }
 
-func (c *controller) setRate(rate int) {
-	c.rate = min(c.maxRate, max(pacing.MinRate, rate))
-	c.samplesSinceChange = 0
-}
-
-// countUnlessReset returns count plus one, or 0 if shouldReset is true.
-func countUnlessReset(count int, shouldReset bool) int {
-	if shouldReset {
-		return 0
+// setRate sets the ideal rate, and applies it if it is a tenth away from the current one or has reached a limit.
+func (c *controller) setRate(ideal float64) {
+	c.idealRate = min(float64(c.maxRate), max(pacing.MinRate, ideal))
+	rate := int(c.idealRate)
+	if max(rate-c.rate, c.rate-rate) > c.rate/10 || rate == c.maxRate || rate == pacing.MinRate {
+		c.rate = rate
 	}
-	return count + 1
 }

@@ -8,11 +8,14 @@ import (
 	"unibus.internal/internal/health/pacing"
 )
 
-// The rate doubles while clients use it, pauses for a backlog, and then changes in small steps.
+// atRate returns the arrivals of one sample.
+func atRate(perSecond int) arrivals { return arrivals{perSecond / samplesPerSecond, sampleInterval} }
+
+// The rate starts from what the backlog has shown, rises while clients use it, and falls when the queue grows.
 func TestRateSearchesForTheCapacity(t *testing.T) {
 	const fast, slow, late = 10 * time.Millisecond, 600 * time.Millisecond, time.Second
 	c := controller{maxRate: pacing.MaxRate}
-	c.observe(sample{opened: 2000, loginTime: late, isOverloaded: true})
+	c.observe(sample{arrivals: atRate(3000), loginTime: slowLogin, isOverloaded: true})
 
 	for i, step := range []struct {
 		opened    int
@@ -21,22 +24,16 @@ func TestRateSearchesForTheCapacity(t *testing.T) {
 	}{
 		{20, late, 20},
 		{20, slow, 20},
-		{20, fast, 200}, // the first backlog
-		{20, fast, 200}, // the firewall hasn't applied the rate yet
-		{150, fast, 300},
-		{300, fast, 600},   // doubling
-		{5000, fast, 1200}, // connections to other ports don't speed it up
-		{1200, late, 20},
-		{20, fast, 600}, // too high
-		{600, fast, 600},
-		{600, fast, 800}, // smaller steps
-		{800, slow, 800},
-		{800, slow, 640},
-		{100, fast, 640},
-		{100, fast, 640},
-		{100, fast, 640}, // an unused rate stays
+		{20, fast, 150}, // 1,500 connections took five seconds
+		{20, fast, 150}, // an unused rate stays
+		{150, fast, 175},
+		{175, fast, 204},
+		{204, targetLogin, 150}, // the queue grows
+		{150, targetLogin, 150},
+		{150, targetLogin + 50*time.Millisecond, 150}, // too small a change
+		{150, late, 71},
 	} {
-		c.observe(sample{opened: step.opened, loginTime: step.loginTime})
+		c.observe(sample{arrivals: atRate(step.opened), sinceFastLogin: arrivals{1500, 5 * time.Second}, loginTime: step.loginTime})
 		if c.rate != step.want {
 			t.Fatalf("step %d, %+v: the rate is %d", i, step, c.rate)
 		}
@@ -51,45 +48,48 @@ type recovery struct {
 	rates     []int
 }
 
-// simulateRecovery paces a node that handles capacity logins a second, until all clients are back or pacing stops.
-// Clients use up any rate, and time out if they would wait for two seconds. A new rate takes effect half a second late.
+// simulateRecovery paces a node that handles capacity logins a second, until all clients are back or pacing stops. The
+// backlog consists of abandoned logins, which cost half as much. Clients use up any rate, and time out if they would
+// wait for two seconds. A new rate takes effect one sample late.
 func simulateRecovery(maxRate, capacity, clients int, backlog time.Duration) (r recovery) {
-	const steps = 10 // per second
 	c := controller{maxRate: maxRate}
-	c.observe(sample{loginTime: lateAfter, isOverloaded: true})
-	appliedRate := c.rate
+	c.observe(sample{loginTime: slowLogin, isOverloaded: true})
+	sinceFastLogin := arrivals{count: int(2 * backlog.Seconds() * float64(capacity))}
 
-	for ; clients > 0 && c.isActive; r.seconds++ {
-		opened := 0
-		for step := range steps {
-			if step == steps/2 {
-				appliedRate = c.rate
+	for appliedRate, wasLate := c.rate, false; clients > 0 && c.isActive; {
+		opened := atRate(appliedRate)
+		for range min(opened.count, clients) {
+			backlog = max(0, backlog-sampleInterval/time.Duration(opened.count)) + time.Second/time.Duration(capacity)
+			if backlog < 2*time.Second {
+				clients--
+			} else {
+				r.abandoned++
 			}
-			for range min(appliedRate/steps, clients) {
-				opened++
-				if backlog += time.Second / time.Duration(capacity); backlog < 2*time.Second {
-					clients--
-				} else {
-					r.abandoned++
-				}
-			}
-			backlog = max(0, backlog-time.Second/steps)
 		}
-		c.observe(sample{opened: opened, loginTime: min(backlog, lateAfter)})
+
+		sinceFastLogin = sinceFastLogin.plus(opened)
+		isLate := backlog >= lateAfter
+		appliedRate = c.rate
+		c.observe(sample{opened, sinceFastLogin, min(backlog, lateAfter), wasLate && isLate})
+		if wasLate = isLate; backlog <= fastLogin {
+			sinceFastLogin = arrivals{}
+		}
 		r.rates = append(r.rates, c.rate)
 	}
-	r.stranded = clients
+	r.seconds, r.stranded = len(r.rates)/samplesPerSecond, clients
 	return r
 }
 
-// On slow and fast nodes alike, pacing gets close to the node's capacity, and few of the logins that it lets in time out.
-// The exception is a node that is far slower than the first guess, which loses some logins to that guess.
+// On slow and fast nodes alike, the rate settles near the node's capacity, and never returns to the minimum.
 func TestRecoveryUsesTheNodesCapacity(t *testing.T) {
-	for capacity, maxAbandoned := range map[int]int{40: 400, 100: 200, 230: 460, 600: 1200, 2000: 4000, 5000: 10_000} {
-		clients := 20 * capacity // 23 seconds of work, with the backlog
-		r := simulateRecovery(pacing.MaxRate, capacity, clients, 3*time.Second)
-		if r.stranded > 0 || r.seconds > 35 || r.abandoned > maxAbandoned {
-			t.Errorf("capacity %d: want at most 35 seconds and %d abandoned logins, got %+v", capacity, maxAbandoned, r)
+	for _, capacity := range []int{40, 66, 100, 230, 600, 2000, 5000} {
+		r := simulateRecovery(pacing.MaxRate, capacity, 20*capacity, 3*time.Second) // 23 seconds of work
+		if r.stranded > 0 || r.seconds > 30 || r.abandoned > 2*pacing.MinRate {
+			t.Errorf("capacity %d: want at most 30 seconds, and no logins abandoned after the backlog, got %+v", capacity, r)
+		}
+		afterBacklog := r.rates[slices.IndexFunc(r.rates, func(rate int) bool { return rate > pacing.MinRate }):]
+		if slices.Min(afterBacklog) < capacity/2 || slices.Max(afterBacklog) > 2*capacity {
+			t.Errorf("capacity %d: the rate doesn't settle: %v", capacity, r.rates)
 		}
 	}
 }

@@ -12,13 +12,11 @@ import (
 	"time"
 
 	"unibus.internal/internal/atomicfile"
+	"unibus.internal/internal/tick"
 )
 
-const (
-	sampleInterval = time.Second
-	// requestFile holds the rate, and a number that changes with every write. unibus-pace.path watches it.
-	requestFile = "pace"
-)
+// requestFile holds the rate, and a number that changes with every write. unibus-pace.path watches it.
+const requestFile = "pace"
 
 // Config configures a Watcher.
 type Config struct {
@@ -55,20 +53,17 @@ func (w *Watcher) Run(ctx context.Context, cfg Config) {
 	// The sampler measures the login load, and the pacer derives a limit on new connections from that.
 	sampling := sampler{logIn: cfg.LogIn, listPeers: func() map[string]bool { return listPeers(cfg.ProcNet, cfg.Port) }}
 	pacer := controller{maxRate: cfg.MaxRate}
-	ticks := time.Tick(sampleInterval)
-	for serial := 0; ctx.Err() == nil; serial++ {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticks:
+	countedAt := time.Now()
+	for serial := 0; tick.Pause(ctx, sampleInterval-time.Since(countedAt)) == nil; serial++ {
+		opened := arrivals{elapsed: time.Since(countedAt)}
+		countedAt = time.Now()
+		if n, err := countOpened(cfg.ProcNet); err == nil {
+			opened.count, totalOpened = int(n-totalOpened), n
 		}
 
-		previousTotal := totalOpened
-		if n, err := countOpened(cfg.ProcNet); err == nil {
-			totalOpened = n
-		}
 		previous := pacer
-		pacer.observe(sampling.take(int(totalOpened-previousTotal), pacer.isActive))
+		latest := sampling.take(opened, pacer.isActive)
+		pacer.observe(latest)
 		if !pacer.isActive && !previous.isActive {
 			continue
 		}
@@ -87,7 +82,7 @@ func (w *Watcher) Run(ctx context.Context, cfg Config) {
 		case !pacer.isActive:
 			cfg.Log.Info("the node has recovered from the login overload")
 		case pacer.rate != previous.rate:
-			cfg.Log.Info("adjusted the limit on new connections", "pacing_rate", pacer.rate)
+			cfg.Log.Info("adjusted the limit on new connections", "pacing_rate", pacer.rate, "test_login", latest.loginTime)
 		}
 	}
 }

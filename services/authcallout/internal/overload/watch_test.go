@@ -56,8 +56,8 @@ func (n *simulatedNode) logIn(ctx context.Context) {
 func (n *simulatedNode) advance(p phase) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.clients += p.clients
-	n.others += p.others
+	n.clients += p.clients / samplesPerSecond
+	n.others += p.others / samplesPerSecond
 	n.isSlow = p.isSlow
 }
 
@@ -74,16 +74,16 @@ func simulate(t *testing.T, maxRate int, phases ...phase) (rates []int, isOverlo
 		watching.Go(func() {
 			w.Run(ctx, Config{ProcNet: &node, Port: 4250, LogIn: func() { node.logIn(ctx) }, MaxRate: maxRate, Dir: dir, Log: slog.New(slog.DiscardHandler)})
 		})
-		<-time.After(time.Second / 2)
+		<-time.After(sampleInterval / 2)
 		reads := map[string]int{}
 		for _, p := range phases {
-			for range p.seconds {
+			for range p.seconds * samplesPerSecond {
 				node.advance(p)
-				<-time.After(time.Second)
+				<-time.After(sampleInterval)
 				request, _ := os.ReadFile(filepath.Join(dir, "pace"))
 				rate := 0
 				_, _ = fmt.Sscan(string(request), &rate)
-				if reads[string(request)]++; rate > 0 && reads[string(request)] > 2 {
+				if reads[string(request)]++; rate > 0 && reads[string(request)] > 2*samplesPerSecond {
 					t.Errorf("the request %q was not renewed", request)
 				}
 				rates = append(rates, rate)
@@ -102,30 +102,34 @@ func storm(seconds int) phase { return phase{seconds: seconds, clients: 150, isS
 func busy(seconds int) phase { return phase{seconds: seconds, clients: 150} }
 
 func TestPacingFollowsTheOverload(t *testing.T) {
+	isBetweenLimits := func(rate int) bool { return rate > 20 && rate < 90 }
 	for name, c := range map[string]struct {
 		phases []phase
 		want   []int
 	}{
-		"many prompt logins":             {[]phase{busy(30)}, []int{0}},
-		"single pauses":                  {[]phase{busy(3), storm(1), busy(3), storm(1), busy(3)}, []int{0}},
-		"a slow server and a busy API":   {[]phase{{seconds: 30, clients: 5, others: 150, isSlow: true}}, []int{0}},
-		"a lasting storm":                {[]phase{storm(200)}, []int{0, 20}},
-		"clients are still returning":    {[]phase{storm(3), busy(170)}, []int{0, 20, 100}},
-		"the rate is too high":           {[]phase{storm(3), busy(20), storm(10)}, []int{0, 20, 100, 20}},
-		"all clients are back":           {[]phase{storm(3), {seconds: 8}, {seconds: 1, others: 40}, {seconds: 7}}, []int{0, 20, 100, 0}},
-		"somebody keeps using the limit": {[]phase{storm(3), busy(182)}, []int{0, 20, 100, 0}},
+		"many prompt logins":                   {[]phase{busy(30)}, []int{0}},
+		"single pauses":                        {[]phase{busy(3), storm(1), busy(3), storm(1), busy(3)}, []int{0}},
+		"a slow server and a busy API":         {[]phase{{seconds: 30, clients: 5, others: 150, isSlow: true}}, []int{0}},
+		"a lasting storm":                      {[]phase{storm(200)}, []int{0, 20}},
+		"a slow server beside a very busy API": {[]phase{{seconds: 5, others: 4000}, {seconds: 5, others: 4000, isSlow: true}}, []int{0}},
+		"a sudden crowd that the node takes":   {[]phase{{seconds: 1, clients: 4000}, {seconds: 5}}, []int{0}},
+		"a sudden crowd that is too large":     {[]phase{{seconds: 1, clients: 4000, isSlow: true}}, []int{0, 20}},
+		"clients are still returning":          {[]phase{storm(3), busy(170)}, []int{0, 20, 90}},
+		"the rate is too high":                 {[]phase{storm(3), busy(20), storm(10)}, []int{0, 20, 90, 20}},
+		"all clients are back":                 {[]phase{storm(3), busy(2), {seconds: 8}, {seconds: 1, others: 40}, {seconds: 8}}, []int{0, 20, 90, 0}},
+		"somebody keeps using the limit":       {[]phase{storm(3), busy(182)}, []int{0, 20, 90, 0}},
 	} {
-		if got, _, _ := simulate(t, 100, c.phases...); !slices.Equal(got, c.want) {
+		if got, _, _ := simulate(t, 90, c.phases...); !slices.Equal(slices.DeleteFunc(got, isBetweenLimits), c.want) {
 			t.Errorf("%s: the rates are %v, want %v", name, got, c.want)
 		}
 	}
 }
 
 func TestRateFallsBeforeLoginsAreLate(t *testing.T) {
-	for took, want := range map[time.Duration]int{400 * time.Millisecond: 50, 600 * time.Millisecond: 40} {
-		c := controller{maxRate: 100, isActive: true, rate: 50}
+	for took, want := range map[time.Duration]int{400 * time.Millisecond: 50, 600 * time.Millisecond: 42} {
+		c := controller{maxRate: 100, isActive: true, rate: 50, idealRate: 50, lastLoginTime: took}
 		for range 2 {
-			c.observe(sample{opened: 50, loginTime: took})
+			c.observe(sample{arrivals: atRate(50), loginTime: took})
 		}
 		if c.rate != want {
 			t.Errorf("logins take %s: the rate is %d, want %d", took, c.rate, want)
@@ -149,17 +153,17 @@ func TestQuietNodeMakesNoTestLogins(t *testing.T) {
 func TestBusyOtherPortIsExaminedRarely(t *testing.T) {
 	peers, listings, logins := map[string]bool{}, 0, 0
 	s := sampler{listPeers: func() map[string]bool { listings++; return peers }, logIn: func() { logins++ }}
-	for range 55 {
-		s.take(500, false)
+	for range 55 * samplesPerSecond {
+		s.take(atRate(500), false)
 	}
 	if listings != 6 || logins != 0 {
-		t.Errorf("%d listings and %d test logins in 55 samples, want 6 and 0", listings, logins)
+		t.Errorf("%d listings and %d test logins in 55 seconds, want 6 and 0", listings, logins)
 	}
 
 	for peer := range 100 {
 		peers[fmt.Sprint(peer)] = true
 	}
-	if s.take(600, false); logins != 1 {
+	if s.take(atRate(600), false); logins != 1 {
 		t.Errorf("%d test logins after a burst on the client port, want 1", logins)
 	}
 }
@@ -167,13 +171,13 @@ func TestBusyOtherPortIsExaminedRarely(t *testing.T) {
 func TestEarlierSpikeOnAnotherPortHidesNoStorm(t *testing.T) {
 	peers, logins := map[string]bool{}, 0
 	s := sampler{listPeers: func() map[string]bool { return peers }, logIn: func() { logins++ }}
-	s.take(5000, false)
-	s.take(0, false)
+	s.take(atRate(5000), false)
+	s.take(atRate(0), false)
 
 	for peer := range 100 {
 		peers[fmt.Sprint(peer)] = true
 	}
-	if s.take(100, false); logins != 1 {
+	if s.take(atRate(100), false); logins != 1 {
 		t.Errorf("%d test logins, want 1", logins)
 	}
 }
