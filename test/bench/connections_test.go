@@ -33,6 +33,7 @@ func TestReplicasStopNoLogins(t *testing.T) {
 // a time. Each round has a new one, because a restart spreads the clients unevenly. It needs root, nftables and -benchtime 1x.
 //
 // The parts are named SIZE/USERS/SIDE/ROUND/STEP. To run one, use for example -bench Connections/10000/each/unibus/1/crash.
+// To restrict it to one core, run it under taskset -c 0.
 func BenchmarkConnections(b *testing.B) {
 	type scale struct{ size, rounds int }
 	out := table{os.Stdout}
@@ -44,13 +45,17 @@ func BenchmarkConnections(b *testing.B) {
 			if isShared && at.size > 3000 { // to limit the running time
 				continue
 			}
-			var bare, ours crowdFigures
+			var bare, ours, older crowdFigures
 			for round := 1; round <= at.rounds; round++ {
 				b.Run(fmt.Sprint(name, "/bare/", round), func(b *testing.B) { startCrowdedBare(b, at.size, isShared).benchmark(b, &bare) })
 				b.Run(fmt.Sprint(name, "/unibus/", round), func(b *testing.B) { startCrowdedUnibus(b, at.size, isShared).benchmark(b, &ours) })
+				b.Run(fmt.Sprint(name, "/older/", round), func(b *testing.B) {
+					startCrowdedRelease(b, cluster.Released(b, olderRelease), at.size, isShared).benchmark(b, &older)
+				})
 			}
 			bare.print(out, "bare servers, "+name)
 			ours.print(out, "unibus, "+name)
+			older.print(out, "unibus"+olderLabel+", "+name)
 			if len(bare.restart) == at.rounds && len(ours.restart) == at.rounds {
 				out.ratioRow("all back after a restart / bare, "+name, "at most 3x", ours.restart, bare.restart)
 			}
@@ -73,11 +78,16 @@ type crowdedSite struct {
 }
 
 func startCrowdedUnibus(t testing.TB, size int, isShared bool) *crowdedSite {
+	return startCrowdedRelease(t, "", size, isShared)
+}
+
+// startCrowdedRelease uses the programs in the directory bin, or this build if it is empty.
+func startCrowdedRelease(t testing.TB, bin string, size int, isShared bool) *crowdedSite {
 	users := size
 	if isShared {
 		users = 1
 	}
-	b := &bench{world: newWorld(t, cluster.Options{Networks: true, Accounts: []string{fmt.Sprint("shop connections=", size*5/4)}})}
+	b := &bench{world: newWorld(t, cluster.Options{Bin: bin, Networks: true, Accounts: []string{fmt.Sprint("shop connections=", size*5/4)}})}
 	b.EnablePacing()
 	b.WriteAdminSeed(b.Admin)
 	b.seedRooms()

@@ -110,9 +110,9 @@ func (c *crowd) timeReturn(t testing.TB, event func()) float64 {
 	event()
 	began := time.Now()
 	var course []int
-	defer func() { t.Logf("disconnected clients, every 5 s: %v", course) }()
+	defer func() { t.Logf("disconnected clients, every 2 s: %v", course) }()
 	cluster.WaitFor(t, crowdPatience, "all clients to be back", func() error {
-		if time.Since(began) > time.Duration(len(course)+1)*5*time.Second {
+		if time.Since(began) > time.Duration(len(course)+1)*2*time.Second {
 			course = append(course, c.size-c.total().connected)
 		}
 		for process, n := range c.byProcess() {

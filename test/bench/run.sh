@@ -8,7 +8,7 @@ set -euo pipefail
 
 out=$(realpath "$1") older=$2 rounds=$3
 read -ra paired <<<"${PAIRED-Rooms Lines Gateway}"
-read -ra others <<<"${OTHERS-Unibus Storm Connections Grants Logins Workloads Files RabbitMQ JobRoom Growth Account Leaf ManySites Proxy DefaultStream WatchedAccount WatchingCost Restore Move Start UI HeavyMember}"
+read -ra others <<<"${OTHERS-Unibus Storm Connections Elections Grants Logins Workloads Files RabbitMQ JobRoom Growth Account Leaf ManySites Proxy DefaultStream WatchedAccount WatchingCost Restore Move Start UI HeavyMember}"
 cd "$(dirname "$0")/../.."
 tmp=$(mktemp -d)
 trap 'rm -rf "$tmp"' EXIT
