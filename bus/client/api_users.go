@@ -36,6 +36,13 @@ func (c *Client) AccessRevision(ctx context.Context) (uint64, error) {
 	return out.Revision, err
 }
 
+// Revisions returns marks that tell when to read a list again. Unlike AccessRevision, they also cover expiries, invites,
+// connections and the audit log. A node of an earlier release responds with a bus.NotFound error.
+func (c *Client) Revisions(ctx context.Context) (bus.Revisions, error) {
+	out, err := getJSON[struct{ Revisions bus.Revisions }](ctx, c, pathOf("/v1/revisions"))
+	return out.Revisions, err
+}
+
 // Budget returns the caller's quotas, and how much of each is used.
 func (c *Client) Budget(ctx context.Context) (bus.Budget, error) {
 	out, err := getJSON[struct{ Budget bus.Budget }](ctx, c, pathOf("/v1/me/budget"))

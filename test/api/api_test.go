@@ -202,6 +202,7 @@ func (a *apiWorld) testUserActionsTakeEffect(t *testing.T) {
 		t.Errorf("bob does not see alice's key: %+v", out.User)
 	}
 	a.As(a.Bob).Want(t, 200, "GET", "/v1/me/budget", nil)
+	a.As(a.Bob).Want(t, 200, "GET", "/v1/revisions", nil)
 	a.As(a.Alice).Want(t, 200, "GET", "/v1/users/alice/credentials", nil)
 	var x struct{ Access bus.AccessInfo }
 	a.As(a.Alice).Want(t, 200, "GET", "/v1/users/alice/access", nil).Decode(t, &x)

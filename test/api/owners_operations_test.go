@@ -40,6 +40,7 @@ var boundaryCases = []boundaryCase{
 	// The caller's own user.
 	{"showMe", "yyy yyy", "GET /v1/me", `"viewed_app_accounts":["$own"]`},
 	{"showBudget", "yyy yyy", "GET /v1/me/budget", ""},
+	{"showRevisions", "yyy yyy", "GET /v1/revisions", ""},
 	{"setEncryptionKey", "yyy yyy", "PUT /v1/me/encryption-key $encryptionKey", ""},
 	{"setConsent", "yyf yyf", `PUT /v1/me/consent {"users":[],"rooms":[]}`, ""},
 	{"explainAccess", "yyy yyy", "GET /v1/users/$me/access", ""},

@@ -368,6 +368,7 @@ func (th *threatWorld) testRoutePermissionsByRole(t *testing.T) {
 	}{
 		{"GET", "/v1/me", nil, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
 		{"GET", "/v1/me/budget", nil, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
+		{"GET", "/v1/revisions", nil, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
 		{"PUT", "/v1/me/encryption-key", encryptionKeyOf, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
 		{"PUT", "/v1/me/consent", func(*team.Person) any { return jsonObject{"users": []string{"m-guest"}, "rooms": []string{}} }, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
 		{"POST", "/v1/users", func(p *team.Person) any {

@@ -120,6 +120,7 @@ func (calls sdkCalls) operations(prefix string, clientOf func(*scaleWorld) *sdk.
 var clusterReads = sdkCalls{
 	{"Me", func(ctx context.Context, c sdkCall) error { return errorOf(c.Me(ctx)) }},
 	{"AccessRevision", func(ctx context.Context, c sdkCall) error { return errorOf(c.AccessRevision(ctx)) }},
+	{"Revisions", func(ctx context.Context, c sdkCall) error { return errorOf(c.Revisions(ctx)) }},
 	{"AllUsers", func(ctx context.Context, c sdkCall) error { return errorOf(c.AllUsers(ctx, bus.UserQuery{})) }},
 	{"AllUsers by prefix", func(ctx context.Context, c sdkCall) error {
 		return errorOf(c.AllUsers(ctx, bus.UserQuery{Prefix: "u0001"}))

@@ -114,21 +114,9 @@ func (a *Access) limitExpiry(t *time.Time) {
 // NextExpiry returns the next time after now at which any part of this access expires: the user, or one of their
 // memberships, account grants or login tokens. It returns the zero time if nothing does.
 func (a *Access) NextExpiry(now time.Time) time.Time {
-	next := a.ShiftEnd // the earliest expiry of a temporary membership
-	consider := func(t *time.Time) {
-		if t != nil && t.After(now) && (next.IsZero() || t.Before(next)) {
-			next = *t
-		}
-	}
-
-	consider(a.User.ExpiresAt)
-	for _, g := range a.User.AccountGrants() {
-		consider(g.At(now).ExpiresAt)
-	}
-	for _, t := range a.User.LoginTokens() {
-		consider(t.ExpiresAt)
-	}
-	return next
+	next := earliestExpiry{after: now, at: a.ShiftEnd} // ShiftEnd is the earliest expiry of a temporary membership
+	next.addAccess(&a.User)
+	return next.at
 }
 
 // TokenHolder returns the user who has the login token with this ID, even if the token has expired or been revoked.

@@ -10,7 +10,7 @@ import (
 // such a user's key, so it must open nothing beyond that account: no rooms, and no lookups of other users. The list has
 // operations instead of actions, so that a new route is closed even if it reuses an action.
 var homeUserOperations = []string{
-	"showMe", "showBudget", "explainAccess", "listCredentials",
+	"showMe", "showBudget", "showRevisions", "explainAccess", "listCredentials",
 	"rotateUser", "setEncryptionKey", // clients publish an encryption key when they join or rotate
 	"createLoginToken", "rotateLoginToken", "revokeLoginToken",
 	"listGrants", "listLoginTokens", "listWorkloadLogins", "listAppAccounts",

@@ -64,6 +64,7 @@ type api struct {
 	streamAudit *streamaudit.Recorder
 
 	connectionPages connectionPages
+	accessMarker    accessMarker
 
 	changeTimeout time.Duration // time limit for a change: one lease duration plus ProofMargin
 

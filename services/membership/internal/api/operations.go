@@ -16,7 +16,7 @@ func operations() []operation {
 		serviceOperations(), workloadOperations(), secretOperations(),
 		accessRequestOperations(), hookOperations(), forwarderOperations(), keyOperations(), blobOperations(), ssoOperations(),
 		auditOperations(), clusterOperations(), batchOperations(),
-		diagnosisOperations(),
+		diagnosisOperations(), revisionOperations(),
 	)
 }
 

@@ -194,7 +194,9 @@ var schemaDescriptions = map[string]string{
 		"replies, so a requester can make the user publish to a denied subject by choosing it as the reply subject.",
 	"Retention": "The storage limits of a room that stores messages. When a limit is reached, the room normally " +
 		"deletes its oldest messages.",
-	"RoomAnswer": "A response that contains one room and its members.",
+	"Revisions":       "Marks that change when the cluster's data does. Only compare them for equality.",
+	"RevisionsAnswer": "A response that contains the marks of the cluster's data.",
+	"RoomAnswer":      "A response that contains one room and its members.",
 	"RoomConsumers": "The number of consumers in one room, and whether they count towards the limit on how many " +
 		"consumers you may have.",
 	"RoomDetail":     "A room's settings, and the list of its members.",

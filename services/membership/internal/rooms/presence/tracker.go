@@ -3,6 +3,7 @@ package presence
 import (
 	"context"
 	"crypto/rand"
+	"fmt"
 	"log/slog"
 	"strings"
 	"sync"
@@ -48,6 +49,7 @@ type Tracker struct {
 	events      *nats.Subscription
 	appEvents   atomic.Pointer[nats.Subscription] // nil before the first lease
 	leaseLosses atomic.Uint64
+	eventCount  atomic.Uint64
 	connections atomic.Int64 // an estimate: see updateConnectionCount
 
 	surveying chan struct{} // the survey lock, which guards the following fields
@@ -99,6 +101,16 @@ func (t *Tracker) handleEvent(m *nats.Msg) {
 	if token, ok := tokenOf(e.Connection); ok {
 		t.ledger.markSeen(token, t.cfg.Now())
 	}
+	t.eventCount.Add(1) // last, so that whoever sees the new Revision also sees the ledger's times
+}
+
+// Revision returns a mark that changes when a server reports a connection or its end, and when this node may have missed
+// such a report. t may be nil.
+func (t *Tracker) Revision() string {
+	if t == nil || t.appEvents.Load() == nil {
+		return ""
+	}
+	return fmt.Sprintf("%s.%d.%d", t.processID, t.leaseLosses.Load(), t.eventCount.Load())
 }
 
 // watchApps subscribes to the connection events of application accounts. It first waits for the View's lease.
