@@ -78,12 +78,14 @@ func inviteSources(invites []bus.InviteInfo, account bus.AppAccount, now time.Ti
 
 // loadGroups returns the single sign-on groups, or none if single sign-on is off.
 func (s *server) loadGroups(ctx context.Context) ([]bus.SSOGroup, error) {
-	sso, err := s.API.SSO(ctx)
-	if err != nil && bus.CodeOf(err) != bus.NotFound { // NotFound: it has never been set up
-		return nil, err
-	}
-	if sso.Issuer == "" {
-		return nil, nil
-	}
-	return sso.Groups, nil
+	return reuseList(ctx, listKey{name: "groups"}, onAccess, func() ([]bus.SSOGroup, error) {
+		sso, err := s.API.SSO(ctx)
+		if err != nil && bus.CodeOf(err) != bus.NotFound { // NotFound: it has never been set up
+			return nil, err
+		}
+		if sso.Issuer == "" {
+			return nil, nil
+		}
+		return sso.Groups, nil
+	})
 }

@@ -70,7 +70,7 @@ func (c *accountConns) close() {
 
 // openStream returns a reader for a stream in an application account, using the user's own connection.
 func (s *server) openStream(ctx context.Context, account bus.AppAccount, stream string) (*streamReader, error) {
-	opened, err := streamclient.Open(ctx, s.API, account, stream, "" /* consumerToAck */, func(inbox string) (*nats.Conn, error) {
+	opened, err := streamclient.Open(ctx, s.Client, account, stream, "" /* consumerToAck */, func(inbox string) (*nats.Conn, error) {
 		return s.accountConns.connect(s.Bus, account, inbox)
 	})
 	if err != nil {

@@ -106,7 +106,14 @@ func (s *server) loadLoginsTab(ctx context.Context, account bus.AppAccount, user
 	if err != nil {
 		return nil, err
 	}
-	return &loginsTab{Grants: grants, Tokens: sortTokens(tokens), Workloads: workloads, Use: s.loadTokenUse(ctx, account, user)}, nil
+
+	use := s.loadTokenUse(ctx, account, user)
+	for i, token := range tokens {
+		if use.Connections[token.ID] > 0 { // the list isn't read again while a connection merely stays open
+			tokens[i].LastUsed = new(s.now())
+		}
+	}
+	return &loginsTab{Grants: grants, Tokens: sortTokens(tokens), Workloads: workloads, Use: use}, nil
 }
 
 // loadTokenUse counts the open connections of the account's tokens. A failure only makes the result incomplete, so that
@@ -117,7 +124,7 @@ func (s *server) loadTokenUse(ctx context.Context, account bus.AppAccount, user 
 		q.User = s.API.Key().NKey()
 	}
 
-	list, err := s.API.Connections(ctx, q)
+	list, err := s.API.WhoIsConnected(ctx, q)
 	use := tokenUse{Connections: map[string]int{}, IsComplete: err == nil && len(list.Missing) == 0}
 	for _, c := range list.Connections {
 		if c.Token != "" {

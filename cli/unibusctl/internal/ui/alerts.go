@@ -333,7 +333,7 @@ func (rm *roomManager) replayRoom(ctx context.Context, r *room) error {
 
 	var state *alerts.State
 	if shouldReplay {
-		if state, _, err = messaging.ReplayAlerts(ctx, rm.server.API, r.Room, r.appliedSeq, requestTimeout); err != nil {
+		if state, _, err = messaging.ReplayAlerts(ctx, rm.server.Client, r.Room, r.appliedSeq, requestTimeout); err != nil {
 			return err
 		}
 	}

@@ -85,7 +85,7 @@ func newTestServer(t *testing.T) *testServer {
 		t.Fatal(err)
 	}
 	p.server = &server{
-		API: api, console: &term.Console{Err: term.NewScreen(p)}, dataChanged: new(notifier),
+		API: cachedAPI{api}, console: &term.Console{Err: term.NewScreen(p)}, dataChanged: new(notifier),
 		accessChanged: new(notifier), prefs: read, runCtx: t.Context(),
 	}
 	h := httptest.NewUnstartedServer(nil)

@@ -254,16 +254,21 @@ func (st *eventStream) sendLine(line []byte) bool {
 }
 
 // poll starts a goroutine that keeps one section of the page up to date. It calls fetch at every interval and whenever
-// changed is notified, and sends the result to the browser if it differs from the previous one.
+// changed is notified, and sends the result to the browser if it differs from the previous one. The lists
+// that fetch reads through st.API are read again only when they have changed: see reuseList.
 func (st *eventStream) poll(section string, changed *notifier, interval time.Duration, fetch func(context.Context) (any, error)) {
 	st.workers.Go(func() {
 		var lastSent []byte
+		var lists *refresh
+		wasNotified := false
 		tick := time.NewTicker(interval)
 		defer tick.Stop()
 
 		for {
 			wake := changed.changed()
 			ctx, cancel := context.WithTimeout(st.ctx, requestTimeout)
+			ctx, lists = startRefresh(ctx, st.API.Client, lists)
+			lists.followsAction = wasNotified
 			data, err := fetch(ctx)
 			cancel()
 			if st.ctx.Err() != nil {
@@ -283,7 +288,9 @@ func (st *eventStream) poll(section string, changed *notifier, interval time.Dur
 
 			select {
 			case <-wake:
+				wasNotified = true
 			case <-tick.C:
+				wasNotified = false
 			case <-st.ctx.Done():
 				return
 			}

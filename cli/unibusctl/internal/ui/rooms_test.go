@@ -33,7 +33,7 @@ func TestExitsWhenNATSAndAPIReject(t *testing.T) {
 		t.Error("out although no API has answered")
 	}
 	var err error
-	p.API, err = client.New(client.Config{
+	p.API.Client, err = client.New(client.Config{
 		URLs: []string{api.URL},
 		TLS:  api.Client().Transport.(*http.Transport).TLSClientConfig, Identity: p.id,
 	})

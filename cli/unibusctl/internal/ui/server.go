@@ -63,7 +63,7 @@ const (
 type Options struct {
 	Listen         string                                        // loopback address, host:port; port 0 means any free port
 	Open           bool                                          // open the page in a browser
-	API            *client.Client                                // acts as the user
+	Client         *client.Client                                // acts as the user
 	Bus            client.DialConfig                             // also as the user; Run adds its callbacks
 	Reach          nodes.Reach                                   // for the health of the nodes
 	PrefsFile      string                                        // file with the read positions
@@ -79,6 +79,7 @@ type Options struct {
 type server struct {
 	Options
 	*authenticator
+	API           cachedAPI // wraps Options.Client
 	console       Console
 	dataChanged   *notifier // notified when messages or the cluster's state change
 	accessChanged *notifier // notified when a user's access changes
@@ -113,7 +114,7 @@ func Run(ctx context.Context, c Console, o Options) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	s := &server{
-		Options: o, authenticator: newAuthenticator(addressOf(listeners[0]), c.Now, o.Rand), console: c,
+		Options: o, API: cachedAPI{o.Client}, authenticator: newAuthenticator(addressOf(listeners[0]), c.Now, o.Rand), console: c,
 		dataChanged: new(notifier), accessChanged: new(notifier), prefs: prefs, runCtx: ctx,
 	}
 	s.manager = newRoomManager(s)

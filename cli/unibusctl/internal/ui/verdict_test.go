@@ -25,7 +25,7 @@ func TestOneVerdict(t *testing.T) {
 		s := &server{Reach: c.Reach, authenticator: &authenticator{now: time.Now}, dataChanged: new(notifier), prefs: prefs}
 		s.manager = newRoomManager(s)
 		if c.SeedFile != "" {
-			s.API = adminClient(t, c)
+			s.API.Client = adminClient(t, c)
 			s.manager.me = new(bus.UserDetail)
 			s.manager.me.Role = bus.Admin
 		}

@@ -64,7 +64,7 @@ func runUI(ctx context.Context, a *cmdutil.App, listen string, openBrowser bool)
 		}
 
 		return ui.Run(ctx, &a.Console, ui.Options{
-			Listen: listen, Open: openBrowser, API: m.API, Reach: a.Endpoints(), PrefsFile: a.Settings.Identity + readCursorsSuffix, Rand: a.Rand,
+			Listen: listen, Open: openBrowser, Client: m.API, Reach: a.Endpoints(), PrefsFile: a.Settings.Identity + readCursorsSuffix, Rand: a.Rand,
 			Bus: client.DialConfig{
 				URLs: strings.Split(a.Settings.NATSURL, ","), CAFile: a.Settings.CA, Identity: m.Id,
 				Name: dialog.Program + " ui", API: m.API, Keys: m.Keys,
