@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2154 # fleet.sh has the variables
 # Two nodes boot with empty disks. Later two machines are lost, and the cluster is rebuilt from the third, by "Replace two
-# nodes manually" in docs/operate/replace-a-node.md. fleet.sh sources this file.
+# nodes manually" in docs/reference/manual-operations.md. fleet.sh sources this file.
 
 # shellcheck source=/dev/null
 source "$repo/test/fleet/replace.sh"

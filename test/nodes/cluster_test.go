@@ -231,7 +231,7 @@ func storeDir(c *cluster.Cluster, i int) string {
 	return filepath.Join(c.NodeDir(i), "state", "jetstream")
 }
 
-// twoDisksLost starts two nodes empty, as "Replace two nodes manually" in docs/operate/replace-a-node.md says. Although they are a
+// twoDisksLost starts two nodes empty, as "Replace two nodes manually" in docs/reference/manual-operations.md says. Although they are a
 // majority, the third one fills them.
 func twoDisksLost(t *testing.T, c *cluster.Cluster, w *team.World, alice *team.Person) {
 	for _, i := range []int{1, 2} {
