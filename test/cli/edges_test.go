@@ -429,10 +429,10 @@ func (e *edgeSuite) checkWrongClock(t *testing.T) {
 }
 
 // checkNginx runs Debian's nginx in front of the API, with its default settings, with only
-// one of the two that docs/operate/load-balancer.md requires, and with both.
+// one of the two that docs/reference/other-load-balancers.md requires, and with both.
 func (e *edgeSuite) checkNginx(t *testing.T) {
 	const host, size = "proxy_set_header Host $http_host;", "client_max_body_size 0;"
-	if page := cluster.ReadRepositoryFile(t, "docs/operate/load-balancer.md"); !strings.Contains(page, host) ||
+	if page := cluster.ReadRepositoryFile(t, "docs/reference/other-load-balancers.md"); !strings.Contains(page, host) ||
 		!strings.Contains(page, size) {
 		t.Errorf("docs do not say %s %s", host, size)
 	}

@@ -32,16 +32,17 @@ func Proxies(t testing.TB, c *cluster.Cluster) map[string]int {
 }
 
 // startProxy starts caddy, nginx or traefik in front of the nodes, with the configuration from
-// docs/operate/load-balancer.md.
+// docs/reference/other-load-balancers.md.
 func startProxy(t testing.TB, c *cluster.Cluster, program string, front Front) {
 	t.Helper()
 	path := findProgram(program)
 	dir := t.TempDir()
 	api := func(i int) string { return strings.TrimPrefix(c.APIURL(i), "https://") }
+	const examples = "docs/reference/other-load-balancers.md"
 	lines := func(language, first string) string {
-		page := regexp.MustCompile("(?s)```" + language + "\n(" + first + ".*?)```").FindStringSubmatch(cluster.ReadRepositoryFile(t, "docs/operate/load-balancer.md"))
+		page := regexp.MustCompile("(?s)```" + language + "\n(" + first + ".*?)```").FindStringSubmatch(cluster.ReadRepositoryFile(t, examples))
 		if page == nil {
-			t.Fatalf("docs/operate/load-balancer.md has no lines for %s", program)
+			t.Fatalf("%s has no lines for %s", examples, program)
 		}
 		return strings.NewReplacer(
 			"192.0.2.1:8470", api(1), "192.0.2.2:8470", api(2), "192.0.2.3:8470", api(3), "/etc/unibus/tls/client-ca.crt", c.CA(),

@@ -16,7 +16,7 @@ import (
 	"unibus.internal/test/team"
 )
 
-// Each proxy of docs/operate/load-balancer.md streams an upload without buffering it: a node has its first
+// Each proxy of docs/reference/other-load-balancers.md streams an upload without buffering it: a node has its first
 // part before the client sends the rest. In full mode this takes longer than a minute, for which a signature
 // is valid. While a node is down, no request fails.
 func (b *blobWorld) testUploadsStreamThroughProxies(t *testing.T) {
