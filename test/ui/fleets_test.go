@@ -77,7 +77,7 @@ func TestUIFleets(t *testing.T) {
 
 	c.visit("people/web-1", "writer, may read cmd.web-1.> and publish status.web-1")
 	c.visit("people", "Invites")
-	c.wantTexts("#open-invites td:nth-child(-n+2)", "web-* (2 of 2 uses) into fleet Created by alice. Their access has no expiry.", "used up")
+	c.wantTexts("#open-invites tbody tr > :nth-child(-n+2)", "web-* (2 of 2 uses) into fleet Created by alice. Their access has no expiry.", "used up")
 	page.SetViewport(browser.Phone)
 	c.Wait(time.Second, `[...document.querySelectorAll("#users tbody th bdi")].filter(e => e.closest("a")).every(e => e.getClientRects().length === 1)`)
 	f.checkLook(t, page, "users", 700)

@@ -493,7 +493,7 @@ func (m *monthSuite) checkRoomAudit() string {
 		hers.Eval(fmt.Sprintf(`(e => { e.value = new Date(Date.now() + %d * 864e5).toLocaleDateString("sv"); e.dispatchEvent(new Event("change")); })(document.getElementById(%q))`, from, id))
 	}
 	day("first-day", -10)
-	hers.Wait(10*time.Second, `(([from, to]) => to - from > 10 * 86400)(location.hash.match(/\d+/g))`) // until today
+	hers.Wait(10*time.Second, `Date.now() / 1000 - location.hash.match(/(\d+)~\//)?.[1] >= 9.9 * 86400`) // until now
 	day("last-day", -8)
 	hers.WaitForText(10*time.Second, "No events match.")
 	began := time.Now()
@@ -667,7 +667,7 @@ func (m *monthSuite) checkLargeTeam() string {
 	find("#seek", "m203", `[...document.querySelectorAll("#list a")].map(a => a.innerText).join() === "team203"`)
 	m.page.Eval(`(e => { e.value = ""; e.dispatchEvent(new Event("input")); })(document.querySelector("#seek"))`)
 	m.page.Click("#add")
-	find("dialog [name=user]", "r-486", `[...document.activeElement.list.options].some(o => o.value === "user-486")`)
+	find("dialog [name=user]", "user-48", `[...document.activeElement.list.options].some(o => o.value === "user-486")`)
 	m.page.Press("Escape")
 	m.navigate("people", `/^1 to 25 of 5\d\d$/.test(document.querySelector("#users .pager .soft")?.textContent)`)
 	find("#users-search", "r-486", `[...document.querySelectorAll("#users tbody a")].map(a => a.innerText).join() === "user-486"`)

@@ -67,7 +67,7 @@ func (s *server) loadAccountPage(ctx context.Context, name bus.AppAccount, tab s
 		page.Events = new(bus.ConnectionEventList)
 		*page.Events, err = s.API.ConnectionEvents(ctx, bus.ConnectionEventQuery{Account: name})
 	case tab == "audit" && user.isOwner:
-		page.Audit, err = s.loadAuditTab(ctx, name)
+		page.Audit, err = reuseList(ctx, listKey{"audit", name}, onAccess|onAudit, func() (*auditTab, error) { return s.loadAuditTab(ctx, name) })
 	}
 	return page, err
 }
@@ -140,28 +140,4 @@ func (s *server) loadGrants(ctx context.Context, q bus.GrantQuery) ([]grantRow, 
 	rows := describeGrants(grants)
 	slices.SortFunc(rows, func(a, b grantRow) int { return cmp.Compare(a.Handle, b.Handle) })
 	return rows, err
-}
-
-// auditTab is what an account's owner sees of the audit log.
-type auditTab struct {
-	Events    []auditEvent `json:"events"` // the newest first
-	Truncated bool         `json:"cut"`    // there may be older events
-}
-
-// loadAuditTab returns the newest audit entries about an account that the user owns.
-func (s *server) loadAuditTab(ctx context.Context, account bus.AppAccount) (*auditTab, error) {
-	records, next, err := s.API.Audit(ctx, bus.AuditQuery{Account: account, Newest: true, Limit: auditPageSize})
-	if err != nil {
-		return nil, err
-	}
-	grants, err := s.API.Grants(ctx, bus.GrantQuery{Account: account, All: true})
-	if err != nil {
-		return nil, err
-	}
-
-	names := map[string]string{}
-	for _, g := range grants {
-		names[g.NKey] = string(g.Handle)
-	}
-	return &auditTab{Events: toAuditEvents(records, names), Truncated: next != ""}, nil
 }

@@ -2,7 +2,6 @@ package ui
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -11,20 +10,14 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/selftest"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/wording"
 )
 
 const (
-	maxAuditEvents = 400 // events on one page
-	maxAuditPages  = 20  // pages of the audit log that one request reads
-	auditPageSize  = 500 // records
-	maxAuditHours  = 365 * 24
-	firstAuditSpan = 15 * time.Minute // see readNewestAudit
-	auditKeyLength = 12               // characters of an nkey shown for an unknown user
-	mergeWindow    = time.Hour        // equal events with less time between them are merged
+	auditKeyLength = 12        // characters of an nkey shown for an unknown user
+	mergeWindow    = time.Hour // equal events with less time between them are merged
 )
 
 // auditEvent is one entry on the web UI's audit log page. Words holds the parts of the sentence that describes it, alternating
@@ -119,231 +112,6 @@ var auditPhrases = map[string][2]string{
 	"queue.retry":        {"%a retried dead letters in %r", "retry dead letters in %r"},
 	"queue.discard":      {"%a discarded dead letters in %r", "discard dead letters in %r"},
 	"user.consent":       {"%a changed which room invitations they accept automatically", "change which room invitations they accept automatically"},
-}
-
-// auditPage is the data of the audit log page.
-type auditPage struct {
-	Headline  string       `json:"say"`
-	Since     time.Time    `json:"since"`
-	Until     time.Time    `json:"until"`
-	Events    []auditEvent `json:"events"`    // the newest first
-	Deletions []auditEvent `json:"deletions"` // of streams, messages, files and queues
-	Truncated bool         `json:"cut"`       // there are older events
-}
-
-// timeRange is the period that the audit log page shows. A zero end means now.
-type timeRange struct{ begin, end time.Time }
-
-// parseAuditFilter parses the audit log page's filter, WHEN/USER/ROOM/ACCOUNT. Each part may be empty, and further
-// parts are for the browser. WHEN is a number of hours until now, or BEGIN~END in Unix seconds. The period is returned
-// as a function, because a relative one moves with the clock.
-func (s *server) parseAuditFilter(filter string) (period func() timeRange, query bus.AuditQuery, err error) {
-	parts := append(strings.Split(filter, "/"), "", "", "") // pad the missing parts
-	query.User = parts[1]
-	if parts[2] != "" {
-		query.Room, err = bus.ParseRoomID(parts[2])
-	}
-	if parts[3] != "" && err == nil {
-		query.Account, err = bus.ParseAppAccount(parts[3])
-	}
-
-	if from, to, isAbsolute := strings.Cut(parts[0], "~"); isAbsolute {
-		begin, parseErr := strconv.ParseInt(from, 10, 64)
-		end, endErr := strconv.ParseInt(to, 10, 64)
-		if parseErr != nil || endErr != nil || end <= begin {
-			return nil, query, bus.E(bus.Invalid, "the audit log's time range must end after it begins")
-		}
-		return func() timeRange { return timeRange{time.Unix(begin, 0), time.Unix(end, 0)} }, query, err
-	}
-
-	hours, parseErr := strconv.Atoi(cmp.Or(parts[0], "24"))
-	if parseErr != nil || hours < 1 || hours > maxAuditHours {
-		return nil, query, bus.E(bus.Invalid, "the audit log's time range must be 1 to %d hours", maxAuditHours)
-	}
-	return func() timeRange { return timeRange{begin: s.now().Add(-time.Duration(hours) * time.Hour)} }, query, err
-}
-
-// loadAuditPage loads the web UI's audit log page: the events in period, filtered by q's user, room and account. If
-// there are too many, it returns the newest and sets Truncated. The page also has a separate list of deletions and
-// purges.
-func (s *server) loadAuditPage(ctx context.Context, period timeRange, q bus.AuditQuery) (any, error) {
-	// The period's end is needed in two forms: shownUntil for display, and queryUntil for the query. If the period
-	// reaches the present, the page shows "until now", but the query has no upper limit.
-	begin := period.begin.UTC().Truncate(time.Millisecond)
-	queryUntil := period.end
-	shownUntil := s.now().UTC().Truncate(time.Millisecond)
-	if !queryUntil.IsZero() && queryUntil.Before(shownUntil) {
-		shownUntil = queryUntil.UTC()
-	} else {
-		queryUntil = time.Time{} // no upper limit
-	}
-	q.Since = begin
-	q.Until = queryUntil
-	q.Limit = auditPageSize
-
-	// Ordinary users see only the changes in the rooms that they own.
-	if !s.manager.isAdminOrAuditor() {
-		records, names, truncated, err := s.auditOfOwnedRooms(ctx, q)
-		if err != nil {
-			return nil, err
-		}
-		out := auditPage{Headline: "Changes in your rooms", Since: begin, Until: shownUntil, Events: toAuditEvents(records, names), Truncated: truncated}
-		out.Deletions, err = s.loadDeletionEvents(ctx, q, records, names)
-		return out, err
-	}
-
-	users, err := s.API.AllUsers(ctx, bus.UserQuery{})
-	if err != nil {
-		return nil, err
-	}
-	names := namesByKey(users)
-
-	// Reading goes backwards in time, and may stop before it gets to begin.
-	records, completeSince, err := readNewestAudit(ctx, s.API.Audit, q, shownUntil)
-	if err != nil {
-		return nil, err
-	}
-	if q.User == "" && q.Room == "" { // hide the routine steps of unibusctl doctor
-		records = slices.DeleteFunc(records, func(r bus.AuditRecord) bool { return selftest.IsRoutine(r.AuditEntry, names[r.User]) })
-	}
-
-	out := auditPage{Since: completeSince, Until: shownUntil, Events: toAuditEvents(records, names), Truncated: completeSince.After(begin)}
-	if len(out.Events) > maxAuditEvents {
-		out.Events = out.Events[:maxAuditEvents]
-		out.Truncated = true
-		out.Since = out.Events[maxAuditEvents-1].At
-	}
-
-	// A request for a room that doesn't exist is shown as a typo, not as a denial.
-	if err := s.relabelRoomTypos(ctx, out.Events); err != nil {
-		return nil, err
-	}
-	out.Headline = auditHeadline(out.Events)
-	out.Deletions, err = s.loadDeletionEvents(ctx, q, records, names)
-	return out, err
-}
-
-// namesByKey maps the users' keys to their names, preferring users that aren't revoked.
-func namesByKey(users []bus.UserInfo) map[string]string {
-	names := map[string]string{}
-	for _, u := range users {
-		if u.Status == bus.Revoked && names[u.NKey] != "" {
-			continue
-		}
-		names[u.NKey] = string(u.Handle)
-		if u.Kind().IsHook() {
-			names[u.NKey] = u.Hook + " (hook)"
-		}
-	}
-	return names
-}
-
-// auditOfOwnedRooms returns the newest audit records of the rooms that the user owns, and their members' names by nkey.
-// truncated is true if there may be more records.
-func (s *server) auditOfOwnedRooms(
-	ctx context.Context, q bus.AuditQuery) (records []bus.AuditRecord, names map[string]string, truncated bool, err error,
-) {
-	var rooms []*room
-	s.manager.mu.Lock()
-	if s.manager.me != nil && q.Account == "" { // room entries are never about an account
-		for _, g := range s.manager.me.Rooms {
-			isWanted := q.Room == "" || q.Room == g.Room
-			if r := s.manager.rooms[g.Room]; r != nil && isWanted && g.Role == bus.Owner {
-				rooms = append(rooms, r)
-			}
-		}
-	}
-	s.manager.mu.Unlock()
-
-	names = map[string]string{}
-	q.Newest = true
-	truncated = len(rooms) > maxRoomsQueried
-	for _, r := range rooms[:min(len(rooms), maxRoomsQueried)] {
-		page, _, err := s.API.RoomAudit(ctx, r.ID(), q)
-		if err != nil {
-			return nil, nil, false, err
-		}
-		records = append(records, page...)
-		truncated = truncated || len(page) == q.Limit
-
-		s.manager.loadMembers(ctx, r)
-		s.manager.mu.Lock()
-		for _, m := range r.members {
-			names[m.NKey] = m.DisplayName()
-		}
-		s.manager.mu.Unlock()
-	}
-
-	// Filter by user, who can be either the subject or the actor.
-	return slices.DeleteFunc(records, func(r bus.AuditRecord) bool {
-		return q.User != "" && !strings.EqualFold(names[r.User], q.User) && !strings.EqualFold(names[r.Actor], q.User)
-	}), names, truncated, nil
-}
-
-// readNewestAudit reads the newest audit records that match q, in no particular order. The result has all records from
-// completeSince on. That is q.Since, unless there were too many to read. now is the end of the period. If q.User is
-// set, the result has both what that user did and what was done to them.
-//
-// The API only pages forwards, from old to new. So this reads ever longer spans of time, working backwards: the last 15
-// minutes, then the 30 before those, then the 60 before those, and so on. Each span is read in full.
-func readNewestAudit(
-	ctx context.Context, read func(context.Context, bus.AuditQuery) ([]bus.AuditRecord, string, error), q bus.AuditQuery,
-	now time.Time) (records []bus.AuditRecord, completeSince time.Time, err error,
-) {
-	queries := []bus.AuditQuery{q}
-	if q.User != "" {
-		byActor := q
-		byActor.Actor = q.User
-		byActor.User = ""
-		queries = append(queries, byActor)
-	}
-
-	// The queries can overlap, so records are deduplicated by their position in the log.
-	type position struct {
-		instance string
-		seq      uint64
-		index    int
-	}
-	seen := map[position]bool{}
-
-	completeSince = now
-	requestedUntil := q.Until
-	extraPages := 0 // the cost limit counts only pages after the first of each query, so quiet spans are free
-	for span := firstAuditSpan; completeSince.After(q.Since) && extraPages < maxAuditPages; span *= 2 {
-		// This span ends where the previous one began. The very first ends at q.Until instead of now. That may be zero,
-		// for no limit, because the nodes' clocks may be ahead.
-		spanEnd := completeSince
-		if spanEnd.Equal(now) {
-			spanEnd = requestedUntil
-		}
-		completeSince = completeSince.Add(-span)
-		if completeSince.Before(q.Since) {
-			completeSince = q.Since
-		}
-
-		// Read every page of every query for this span.
-		for _, spanQuery := range queries {
-			spanQuery.Since = completeSince
-			spanQuery.Until = spanEnd
-			for ; ; extraPages++ {
-				page, next, err := read(ctx, spanQuery)
-				if err != nil {
-					return nil, completeSince, err
-				}
-				for _, r := range page {
-					if key := (position{r.Instance, r.Seq, r.Index}); !seen[key] {
-						seen[key] = true
-						records = append(records, r)
-					}
-				}
-				if next == "" {
-					break
-				}
-				spanQuery.After = next
-			}
-		}
-	}
-	return records, completeSince, nil
 }
 
 // toAuditEvents converts audit records to events, newest first, and merges repeats that are less than mergeWindow
@@ -551,7 +319,7 @@ func (e *auditEvent) describeLogin(r bus.AuditRecord, userName string, names map
 	}
 }
 
-// auditHeadline returns the sentence at the top of the audit log page, which says who was denied access in events.
+// auditHeadline returns the start of the sentence at the top of the audit log page, which says who was denied access in events.
 func auditHeadline(events []auditEvent) string {
 	denied := map[string]bool{}
 	for _, e := range events {
@@ -564,11 +332,11 @@ func auditHeadline(events []auditEvent) string {
 	delete(denied, "")
 	switch users := slices.Collect(maps.Keys(denied)); {
 	case len(users) > 1:
-		return strconv.Itoa(len(users)) + " users were denied access."
+		return strconv.Itoa(len(users)) + " users were denied access"
 	case len(users) == 1:
-		return users[0] + " was denied access."
+		return users[0] + " was denied access"
 	case hasUnknownKeys:
-		return "Only unknown keys were denied access."
+		return "Only unknown keys were denied access"
 	}
-	return "No user was denied access."
+	return "No user was denied access"
 }

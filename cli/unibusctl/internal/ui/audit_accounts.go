@@ -36,23 +36,6 @@ func describeAccounts(detail string) string {
 	return strings.ReplaceAll(detail, "private inbox "+bus.PrivateInbox, "private inbox")
 }
 
-// loadDeletionEvents returns the events about deletions and purges for the audit log page. Deletions in rooms are picked
-// from loaded, the records already read. Deletions of application streams need a query of their own over q's whole
-// period, because in a busy audit log the loaded records wouldn't reach back to them.
-func (s *server) loadDeletionEvents(ctx context.Context, q bus.AuditQuery, loaded []bus.AuditRecord, names map[string]string) ([]auditEvent, error) {
-	records := slices.DeleteFunc(slices.Clone(loaded), func(r bus.AuditRecord) bool { return !slices.Contains(roomDeletions, r.Action) })
-	if q.Room == "" && s.manager.isAdminOrAuditor() {
-		streamRecords, _, err := s.API.Audit(ctx, bus.AuditQuery{
-			Action: "stream.*", Actor: q.User, Account: q.Account, Since: q.Since, Until: q.Until, Newest: true, Limit: auditPageSize,
-		})
-		if err != nil {
-			return nil, err
-		}
-		records = append(records, streamRecords...)
-	}
-	return toAuditEvents(records, names), nil
-}
-
 // describeStreamRequest makes e describe who made a request about a stream. It says "asked to", because the nodes
 // see the request but not the response.
 func (e *auditEvent) describeStreamRequest(r bus.AuditRecord, who string) {

@@ -131,22 +131,18 @@ func (st *eventStream) startView(route string) {
 		}
 		if rest == "" {
 			st.poll("people", st.accessChanged, 5*time.Second, st.loadUsersPage)
+			st.poll("activity", st.accessChanged, 5*time.Second, st.loadUserActivity)
 			break
 		}
 		st.poll("person", st.accessChanged, 10*time.Second,
 			func(ctx context.Context) (any, error) { return st.loadUserPage(ctx, rest) })
 		st.startDiagnosis(rest)
 	case "happened": // the audit log
-		if period, query, err := st.parseAuditFilter(rest); err == nil {
-			interval := 5 * time.Second
-			if !st.manager.isAdminOrAuditor() { // needs one request per room
-				interval = 30 * time.Second
-			}
-			st.poll("happened", st.accessChanged, interval,
-				func(ctx context.Context) (any, error) { return st.loadAuditPage(ctx, period(), query) })
-		} else {
-			st.workers.Go(func() { st.send(event{Kind: "happened", Error: newErrorResponse(err)}) })
+		interval := 5 * time.Second
+		if !st.manager.isAdminOrAuditor() { // needs one request per room
+			interval = 30 * time.Second
 		}
+		st.poll("happened", st.accessChanged, interval, func(ctx context.Context) (any, error) { return st.loadAuditPage(ctx, rest) })
 	default:
 		st.startConsoleView(page, rest)
 	}

@@ -104,14 +104,7 @@ func (s *server) loadLastSeen(ctx context.Context, invites []bus.InviteInfo) map
 		}
 	}
 
-	seen := map[string]*time.Time{}
-	for _, id := range rooms[:min(len(rooms), maxPresenceRooms)] {
-		report, _ := s.API.Presence(ctx, id) // on error, the times just aren't shown
-		for _, m := range report.Members {
-			seen[m.NKey] = m.LastSeen
-		}
-	}
-	return seen
+	return s.loadLastSeenInRooms(ctx, rooms)
 }
 
 // listHosts returns a row for each host that enrolled through a reusable invite and isn't revoked, with its connection

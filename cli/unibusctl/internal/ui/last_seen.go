@@ -2,37 +2,71 @@ package ui
 
 import (
 	"context"
+	"maps"
 	"time"
 
 	"unibus.internal/bus"
 )
 
-// loadUsersLastSeen returns the latest known activity of users, by nkey. The API reports it only for login tokens, for
-// single sign-on, and for the members of rooms that the caller owns, so a user may have been active more recently.
-func (s *server) loadUsersLastSeen(ctx context.Context, users []bus.UserInfo) map[string]*time.Time {
-	seen := map[string]*time.Time{}
-	record := func(nkey string, at *time.Time) {
-		if at != nil && (seen[nkey] == nil || at.After(*seen[nkey])) {
-			seen[nkey] = at
-		}
+// userActivity says who is connected, and when others last were. It is a section of its own, so that a login doesn't send
+// the whole list of users to the browser again.
+type userActivity struct {
+	Connected map[string]bool `json:"connected"` // by nkey
+	LastSeen  lastSeenTimes   `json:"last_seen"` // of those who aren't connected
+	Missing   []string        `json:"missing"`   // nodes that didn't respond, so that their connections are unknown
+}
+
+// lastSeenTimes has the latest known activity of users, by nkey.
+type lastSeenTimes map[string]*time.Time
+
+func (seen lastSeenTimes) add(nkey string, at *time.Time) {
+	if at != nil && (seen[nkey] == nil || at.After(*seen[nkey])) {
+		seen[nkey] = at
+	}
+}
+
+// loadUserActivity returns who is connected, and when the others were last seen. The API reports the latter only for
+// login tokens and for the members of rooms that the caller owns, so a user may have been active more recently.
+func (s *server) loadUserActivity(ctx context.Context) (any, error) {
+	open, err := s.API.WhoIsConnected(ctx, bus.ConnectionQuery{})
+	if err != nil {
+		return nil, err
 	}
 
-	for _, u := range users {
-		if u.Account != nil {
-			record(u.NKey, &u.Account.SeenAt)
-		}
+	activity := userActivity{
+		Connected: map[string]bool{}, LastSeen: s.loadLastSeenInRooms(ctx, s.manager.ownedRooms()), Missing: append([]string{}, open.Missing...),
 	}
+	for nkey, at := range s.loadLastTokenUse(ctx) {
+		activity.LastSeen.add(nkey, at)
+	}
+	for _, c := range open.Connections {
+		activity.Connected[c.NKey] = true
+	}
+	maps.DeleteFunc(activity.LastSeen, func(nkey string, _ *time.Time) bool { return activity.Connected[nkey] })
+	return activity, nil
+}
 
-	// On an error, the times just aren't shown.
-	tokens, _ := s.API.LoginTokens(ctx, "" /* all users */)
-	for _, t := range tokens {
-		record(t.NKey, t.LastUsed)
-	}
-	rooms := s.manager.ownedRooms()
+// loadLastTokenUse returns when each user last used a login token. Creating or revoking a token doesn't change that.
+func (s *server) loadLastTokenUse(ctx context.Context) lastSeenTimes {
+	seen, _ := reuseList(ctx, listKey{name: "token use"}, onConnections, func() (lastSeenTimes, error) { // on an error, the times just aren't shown
+		tokens, err := s.Client.LoginTokens(ctx, "" /* all users */)
+		seen := lastSeenTimes{}
+		for _, t := range tokens {
+			seen.add(t.NKey, t.LastUsed)
+		}
+		return seen, err
+	})
+	return seen
+}
+
+// loadLastSeenInRooms returns when the members of up to maxPresenceRooms rooms were last seen. The user must own the rooms.
+func (s *server) loadLastSeenInRooms(ctx context.Context, rooms []bus.RoomID) lastSeenTimes {
+	seen := lastSeenTimes{}
 	for _, id := range rooms[:min(len(rooms), maxPresenceRooms)] {
-		report, _ := s.API.Presence(ctx, id)
+		report, _ := reuseList(ctx, listKey{"presence", id}, onAccess|onConnections, // on an error, the times just aren't shown
+			func() (bus.RoomPresence, error) { return s.API.Presence(ctx, id) })
 		for _, m := range report.Members {
-			record(m.NKey, m.LastSeen)
+			seen.add(m.NKey, m.LastSeen)
 		}
 	}
 	return seen

@@ -88,6 +88,7 @@ type server struct {
 	queues        *queueMonitor
 	prefs         *prefsStore
 	accountConns  accountConns
+	directory     userDirectory
 	runCtx        context.Context // the context of Run: it ends the open streams
 
 	mu      sync.Mutex

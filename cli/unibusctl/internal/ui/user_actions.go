@@ -6,8 +6,8 @@ import (
 	"unibus.internal/bus"
 )
 
-func listUsernames(ctx context.Context, s *server, _ emptyRequest) (any, error) {
-	return s.suggestUsernames(ctx), nil
+func listUsernames(_ context.Context, s *server, _ emptyRequest) (any, error) {
+	return s.suggestUsernames(), nil
 }
 
 func suspendUser(ctx context.Context, s *server, in userRequest) (bus.Change, error) {

@@ -30,7 +30,7 @@ export function heard(update, top) {
   if (update.is === "account") account.heard(update, top);
   if (update.is === "account-figures") account.heardFigures(update);
   if (update.is === "stream") stream.heard(update, top);
-  if (update.is === "issuers") showIssuers(update.data ?? []);
+  if (update.is === "issuers") showIssuers(update);
   if (update.is !== "accounts") return;
   if (update.data) draw(update.data, top);
   else unavailable("The accounts are not available.", update.fault, "accounts");

@@ -79,7 +79,7 @@ async function listen() {
   reading?.abort();
   const mine = reading = new AbortController();
   // The address changes a moment before hashchange opens its view, which must not hear events until then.
-  const address = location.hash;
+  const address = viewAddress();
   admin = undefined;
   for (let lost = 0; !over && !mine.signal.aborted;) {
     try {
@@ -95,7 +95,7 @@ async function listen() {
         const all = (rest + value).split("\n");
         rest = all.pop();
         for (const line of all) {
-          if (!mine.signal.aborted && location.hash === address) try { heard(JSON.parse(line)); } catch (bug) { console.error(bug); }
+          if (!mine.signal.aborted && viewAddress() === address) try { heard(JSON.parse(line)); } catch (bug) { console.error(bug); }
           await breathe();
         }
       }
@@ -184,10 +184,13 @@ function frame() {
   off.checked = top.keys === "off";
 }
 
+// viewAddress leaves out a query such as that of #/people?role=admin, which a page may change without loading again.
+const viewAddress = () => location.hash.replace(/^(#\/\w+)\?.*/, "$1");
+
 // place returns the current view: the name of the page, and the room, user or filter
 // that it shows.
 export const place = () => {
-  const [page, ...rest] = location.hash.replace(/^#\/?/, "").split("/");
+  const [page, ...rest] = viewAddress().replace(/^#\/?/, "").split("/");
   return [pages[page] ? page : "rooms", rest.map(plain).join("/")];
 };
 function plain(s) { try { return decodeURIComponent(s); } catch { return s; } } // typed by hand
@@ -242,7 +245,7 @@ function step(by) {
   rows[i < 0 ? (by > 0 ? 0 : rows.length - 1) : Math.min(rows.length - 1, Math.max(0, i + by))]?.focus();
 }
 const acts = {
-  "/": () => { find.value = ""; list(); jump.showModal(); named.load().then(() => document.activeElement === find && list()); }, "?": () => help.showModal(),
+  "/": () => { find.value = ""; named.load().then(() => document.activeElement === find && list()); list(); jump.showModal(); }, "?": () => help.showModal(),
   j: () => step(1), k: () => step(-1), w: () => $("#write")?.focus(), c: () => $("[data-copy]")?.click(),
 };
 document.addEventListener("keydown", e => {

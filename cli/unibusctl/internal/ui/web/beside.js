@@ -1,6 +1,7 @@
 // Members, hooks and files of the room that is shown.
 import { el, put, cmd, ask, field, choice, hooks, doubt, suggest, sentence, when, size } from "./dom.js";
 import { act } from "./call.js";
+import { usernameSuggestions } from "./grant.js";
 import { here } from "./here.js";
 import { memberLists } from "./members.js";
 import { previewMembership } from "./membership.js";
@@ -68,7 +69,8 @@ const ends = now => field("Expires", choice("for", { 0: "never", 8: "in 8 hours"
 
 function add() {
   const { room, top } = here;
-  const user = suggest(el("input", { name: "user", required: true, autocomplete: "off" }), act("people").catch(() => []));
+  const name = el("input", { name: "user", required: true, autocomplete: "off" });
+  const user = top.inspects ? [name, usernameSuggestions(name)] : suggest(name, act("people").catch(() => []));
   const request = form => ({ room, user: form.elements.user.value.trim(), role: form.elements.role.value, for: +form.elements.for.value, ...readTopics(form) });
   const box = ask({
     title: "Add a member to " + room, yes: "Add",

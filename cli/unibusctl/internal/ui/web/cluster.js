@@ -12,15 +12,17 @@ export function show(main) {
   if (main.className === "page") return;
   main.className = "page";
   attention.reset();
-  worst = undefined;
+  worst = seen = undefined;
+  clients = {};
   main.replaceChildren(el("div", { id: "verdict", role: "status" }), el("section", { id: "bus", class: "bus" }), el("div", { id: "attention", hidden: true }), el("div", { id: "figures", class: "figures" }));
 }
 
 export function heard(e, top) {
   if (e.is === "account-attention") worst = e.data?.worst;
   if (!attention.heard(e)) {
-    if (!e.data || e.is !== "cluster" && e.is !== "on") return;
-    e.is === "on" ? clients = e.data : seen = e.data;
+    if (e.is === "on") clients = e.data ?? {};
+    else if (e.is === "cluster" && e.data) seen = e.data;
+    else return;
   }
   if (!seen) return;
   const p = seen;

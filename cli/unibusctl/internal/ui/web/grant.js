@@ -18,7 +18,7 @@ const temporaryAccessHint = "If you raise someone's access for a limited time, t
 const typingPause = 200;
 
 /** Returns a list that suggests the usernames that start with what is typed. @param {HTMLInputElement} input */
-function usernameSuggestions(input) {
+export function usernameSuggestions(input) {
   const list = el("datalist", { id: "names-" + input.name });
   input.setAttribute("list", list.id);
   async function refresh() {

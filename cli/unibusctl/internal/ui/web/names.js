@@ -30,8 +30,9 @@ function placeOf({ kind, name, account = "", machine, state = "active" }) {
 /** Returns the names from the last call of load. */
 export const places = () => known;
 
-/** Reads the current names. It never rejects. */
+/** Forgets the names, and reads the current ones. It never rejects. */
 export function load() {
+  known = [];
   loading ??= act("names").then(items => {
     known = items.map(placeOf);
     fault = undefined;
@@ -60,8 +61,11 @@ export async function search(words) {
   if (words === sought) draw();
 }
 
+/** Repeats the last search, whose matches may be outdated. */
+export const searchAgain = () => search(sought);
+
 /** Fills the search page's section with the matches of the last search. */
-export function draw() {
+function draw() {
   const rows = sought ? matching(known, sought) : [];
   if (sought && fault) put(el("div", { id }, el("p", {}, "Couldn't search accounts, streams and users."), trouble(fault)));
   else if (!rows.length) put(hiddenSection(id));

@@ -1,10 +1,10 @@
 // The invites that can still be used, and the dialog that withdraws one.
 import { lasts, when } from "./dom.js";
 import { act } from "./call.js";
-import { ask, dangerButton, el, foreign } from "./parts.js";
+import { ask, dangerButton, el, foreign, showList, soft } from "./parts.js";
 import { remark, showRights } from "./rights.js";
 
-/** @import {Top} from "./parts.js" */
+/** @import {Column, Top} from "./parts.js" */
 /** @import {Rights} from "./rights.js" */
 /**
  * @typedef {{id: string, state: string, handle?: string, role: string, rooms: {room: string}[], uses?: number, expires_at: string,
@@ -30,20 +30,25 @@ function describeAccessEnd({ access_seconds: seconds, access_until: end }) {
 /** @param {OpenInvite} invite */
 const describeCreator = ({ creator, taken_over_from: former }) => creator ? `${former ? "Taken over" : "Created"} by ${creator}. ` : "";
 
-/** @param {OpenInvite} invite @param {Top} top */
-function showInvite(invite, top) {
-  const { reusable, uses = 0, role, rooms, state } = invite;
+/** @param {OpenInvite} invite */
+function describeInvite(invite) {
+  const { reusable, uses = 0, role, rooms } = invite;
   const name = inviteeOf(invite) + (reusable ? ` (${uses} of ${reusable.max_uses} uses)` : "");
-  return el("tr", {},
-    el("td", {}, foreign(name), el("small", {}, role !== "member" && " as " + role, rooms.length > 0 && " into " + rooms.map(r => r.room).join(", ")),
-      invite.grants?.map(g => el("div", {}, "account " + g.app_account, " ", showRights(g.rights))),
-      " ", remark(describeCreator(invite) + describeAccessEnd(invite))),
-    el("td", { class: "soft" }, state === "open" ? `${uses ? "" : "not used yet, "}valid until ${when(invite.expires_at)}` : foreign(state)),
-    el("td", {}, top.admin && withdrawButton(invite, inviteeOf(invite))));
+  return [foreign(name), el("small", {}, role !== "member" && " as " + role, rooms.length > 0 && " into " + rooms.map(r => r.room).join(", ")),
+    invite.grants?.map(g => el("div", {}, "account " + g.app_account, " ", showRights(g.rights))),
+    " ", remark(describeCreator(invite) + describeAccessEnd(invite))];
 }
 
+/** @param {OpenInvite} invite */
+const describeState = ({ state, uses, expires_at: end }) => state === "open" ? soft(`${uses ? "" : "not used yet, "}valid until ${when(end)}`) : foreign(state);
+
 /** @param {OpenInvite[]} invites @param {Top} top */
-export const openInvites = (invites, top) => [
-  el("h2", {}, "Invites"),
-  invites.length ? el("table", { id: "open-invites" }, el("tbody", {}, invites.map(invite => showInvite(invite, top)))) : el("p", { class: "soft" }, "None is open."),
-];
+export function showOpenInvites(invites, top) {
+  /** @type {Column<OpenInvite>[]} */
+  const columns = [
+    { title: "For", class: "text", sort: inviteeOf, cell: describeInvite },
+    { title: "State", class: "text", sort: i => Date.parse(i.expires_at), cell: describeState },
+  ];
+  if (top.admin) columns.push({ title: "", class: "acts", cell: i => withdrawButton(i, inviteeOf(i)) });
+  showList({ id: "open-invites", title: "Invites", rows: invites, columns, words: i => `${inviteeOf(i)} ${i.creator ?? ""}`, empty: "None is open." });
+}

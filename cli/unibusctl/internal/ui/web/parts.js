@@ -158,11 +158,18 @@ export function showFirstPage(id) {
   Object.assign(places.get(id) ?? {}, { page: 0 });
 }
 
+/** Sets what a list's search field contains when the list is next drawn. @param {string} id @param {string} search */
+export function setSearch(id, search) {
+  const place = places.get(id);
+  if (place?.search !== search) places.set(id, { ...place, search, page: 0 });
+}
+
 /**
  * Shows a section with one page of a list. A longer list gets a search field, and buttons for the other pages.
  * @template T
  * @param {{id: string, title: string, rows: T[], columns: Column<T>[], words?: (row: T) => string, empty: unknown, beside?: unknown,
- *   below?: unknown, searchLabel?: string}} list words are what a search looks at; without them there is no search field
+ *   below?: unknown, searchLabel?: string, onsearch?: (text: string) => void}} list words are what a search looks at; without them there
+ *   is no search field. With onsearch, the field is always there, and that function must draw the list again.
  */
 export function showList(list) {
   const { id, title, rows, words } = list;
@@ -176,8 +183,8 @@ export function showList(list) {
   const shown = found.slice(first, first + rowsPerPage);
   const label = list.searchLabel ?? "Search " + title.toLowerCase();
   /** @param {{target: HTMLInputElement}} e */
-  const oninput = e => move(id, { search: e.target.value, page: 0 });
-  const isSearchable = words && (rows.length > 10 || place.search !== "");
+  const oninput = e => list.onsearch ? list.onsearch(e.target.value) : move(id, { search: e.target.value, page: 0 });
+  const isSearchable = words && (list.onsearch || rows.length > 10 || place.search !== "");
   /** @type {Sorting} */
   const sorting = { id, columns: list.columns.filter(c => c.sort).map(c => c.title), order: place.order, onsort: order => move(id, { order, page: 0 }) };
   dom.put(el("section", { id, class: "part", "aria-label": title },

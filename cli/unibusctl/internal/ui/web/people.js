@@ -5,28 +5,29 @@ import { act } from "./call.js";
 import { consequences, ownersIn, previewRevoke } from "./consequences.js";
 import * as diagnosis from "./diagnosis.js";
 import { inviteButton } from "./invite.js";
-import { openInvites } from "./open_invites.js";
-import { userTabs } from "./parts.js";
+import { showOpenInvites } from "./open_invites.js";
+import { hiddenSection, showList, userTabs } from "./parts.js";
 import { editUser } from "./roles.js";
 import { secretButtons } from "./secrets.js";
 import { describeTopics } from "./topics.js";
 import { lossOfAccess, secretsSection, userFacts } from "./user.js";
-import { nameOf, showUsers } from "./users.js";
+import { countUsers, nameOf, showUsers } from "./users.js";
 
-let top, all, one = "", detail, missing;
+let top, all, activity, one = "", detail, missing;
 let proof; // the last change: what was done to whom, and its result
-
-export const places = () => (all?.users ?? []).map(u => [u.handle, u.state === "active" ? "user" : "user, " + u.state, "#/people/" + u.handle]);
 
 export function show(main, who, head) {
   top = head;
   if (!main.classList.contains("people")) {
     main.className = "page people";
-    main.replaceChildren(el("div", { id: "tabs", hidden: true }), el("header", { id: "verdict", class: "verdict" }), el("div", { id: "user-filters", hidden: true }), el("section", { id: "users", class: "part" }, el("p", { class: "soft" }, "Loading…")), el("aside", { id: "person", class: "person", hidden: true }), el("div", { id: "secrets", hidden: true }), el("div", { id: "diagnosis", class: "console", hidden: true }));
+    main.replaceChildren(...["tabs", "verdict", "user-filters", "users", "open-invites", "person", "secrets", "diagnosis"].map(hiddenSection));
+    if (proof?.fault || proof?.change?.verified) proof = undefined; // others may have changed the user since
   }
-  if (who !== one) { one = who; detail = missing = undefined; if (proof?.who !== who) proof = undefined; }
+  one = who;
+  if (proof?.who !== who) proof = undefined;
+  all = activity = detail = missing = undefined;
+  withoutList("Loading…", el("p", { class: "soft" }, "Reading the current list."));
   diagnosis.reset();
-  if (all && !one) users();
   person();
 }
 
@@ -36,25 +37,28 @@ export function heard(e, head) {
     proof.again = true; // all nodes answer again, so repeating the change proves the rest
     run(proof.what, proof.who, proof.key);
   }
-  if (e.is === "people") e.data ? (all = e.data, users(), person()) : unknown(e.fault);
+  if (e.is === "people") (all = e.data) ? (users(), person()) : unknown(e.fault);
+  if (e.is === "activity") { activity = e; if (all) users(); }
   if (e.is === "person") { detail = e.data; missing = e.fault; person(); }
   if (e.is === "diagnosis") { diagnosis.heard(e, top); if (one && top.inspects) verdict(); }
   if (e.is === "mine") mine(e.data, e.fault);
 }
 
-function unknown(fault) {
-  put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, "The user list is not available.")));
-  put(el("section", { id: "users", class: "part" }, trouble(fault)));
+const unknown = fault => withoutList("The user list is not available.", trouble(fault));
+
+function withoutList(headline, instead) {
+  put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, headline)));
+  put(el("section", { id: "users", class: "part" }, instead));
+  for (const id of ["user-filters", "open-invites", "person"]) put(hiddenSection(id));
 }
 
 // -- For admins --
 
 function users() {
   put(userTabs("people"));
-  put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, all.say), top.admin && inviteButton(top)));
-  showUsers(all.users, [
-    all.missing.length > 0 && el("p", { class: "soft" }, `${all.missing.join(" and ")} did not answer: who is connected there is not known.`),
-    openInvites(all.invites, top)]);
+  put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, countUsers(all.users, activity?.data)), top.admin && inviteButton(top)));
+  showUsers(all.users, activity);
+  showOpenInvites(all.invites, top);
 }
 
 function person() {
@@ -151,9 +155,17 @@ const may = { reader: "reader", writer: "writer", owner: "owner" };
 function mine(d, fault) {
   if (!d) return unknown(fault);
   put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, d.say)));
-  put(el("section", { id: "users", class: "part" }, d.home ? el("p", {}, "Its owners manage your access. You can't use other accounts, or rooms.") : !d.rooms.length ? el("p", {}, "An owner of a room can add you, by the name ", el("b", {}, d.handle), ".") : el("table", {}, el("thead", {}, el("tr", {}, el("th", {}, "Room"), el("th", {}, "Role"), el("th", {}, "Other members"))),
-    el("tbody", {}, d.rooms.map(r => el("tr", {}, el("td", {}, el("a", { href: "#/rooms/" + r.room, data: { row: "" } }, r.room), r.encrypted && [" ", lock()]), el("td", {}, may[r.role], r.topics && ", " + describeTopics(r.topics), d.until[r.room] && ` until ${when(d.until[r.room])}`),
-      el("td", {}, el("bdi", {}, (w => !w ? "not loaded" : w.slice(0, 12).join(", ") + (w.length > 12 ? `, ${w.length - 12} more` : "") || "nobody")(d.with[r.room])))))))));
+  for (const id of ["user-filters", "open-invites"]) put(hiddenSection(id)); // an admin may just have been demoted
+  const others = r => (w => !w ? "not loaded" : w.slice(0, 12).join(", ") + (w.length > 12 ? `, ${w.length - 12} more` : "") || "nobody")(d.with[r.room]);
+  if (d.home) put(el("section", { id: "users", class: "part" }, el("p", {}, "Its owners manage your access. You can't use other accounts, or rooms.")));
+  else showList({
+    id: "users", title: "Your rooms", rows: d.rooms, words: r => r.room, empty: ["An owner of a room can add you, by the name ", el("b", {}, d.handle), "."],
+    columns: [
+      { title: "Room", sort: r => r.room, cell: r => [el("a", { href: "#/rooms/" + r.room, data: { row: "" } }, r.room), r.encrypted && [" ", lock()]] },
+      { title: "Role", class: "text", sort: r => r.role, cell: r => [may[r.role], r.topics && ", " + describeTopics(r.topics), d.until[r.room] && ` until ${when(d.until[r.room])}`] },
+      { title: "Other members", class: "text", cell: r => el("bdi", {}, others(r)) },
+    ],
+  });
   const row = (title, ...what) => el("div", {}, el("dt", {}, title), el("dd", {}, what));
   const share = (s, of) => `${of(s.used)}` + (s.limit ? ` of ${of(s.limit)}` : "");
   put(el("aside", { id: "person", class: "person" }, el("h2", {}, el("bdi", {}, d.handle), ", you"), el("dl", {}, row("Access", d.expires_at ? "expires " + when(d.expires_at) : "never expires"), row("Key", "on this machine only"),

@@ -21,9 +21,8 @@ let round = 0;
 export function show(main) {
   main.className = "page search console";
   main.replaceChildren(el("h1", { class: "sr" }, "Search"), form, names, hiddenSection("named"), hits);
-  named.draw();
   form.elements.words.focus();
-  if (!round) search();
+  if (round) named.searchAgain(); else search();
 }
 
 export function seek(words) { form.reset(); form.elements.words.value = words; search(); }

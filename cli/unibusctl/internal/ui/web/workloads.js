@@ -1,5 +1,5 @@
 // Workload logins, with which pods and CI jobs connect, and the issuers of their tokens.
-import { put } from "./dom.js";
+import { put, trouble } from "./dom.js";
 import { ago, ask, code, count, dangerButton, el, hiddenSection, showList, soft } from "./parts.js";
 import { ownerColumn } from "./access.js";
 import { change } from "./consequences.js";
@@ -9,7 +9,7 @@ import { labelled, remark } from "./rights.js";
 import { mayManage } from "./standing.js";
 
 /** @import {Access} from "./access.js" */
-/** @import {Column, Top} from "./parts.js" */
+/** @import {Column, Top, Update} from "./parts.js" */
 /**
  * @typedef {{id: string, name: string, nkey: string, handle: string, app_account: string, issuer: string, audience: string,
  *   claims: {name: string, value: string}[] | null, ended?: string}} Workload
@@ -51,9 +51,10 @@ function keysOf({ keys, pasted, fetched_at: fetchedAt }) {
   return [count(keys?.length ?? 0), soft(pasted ? ", pasted" : ", fetched "), !pasted && ago(fetchedAt, keys?.length ? "earlier" : "never")];
 }
 
-/** @param {Issuer[]} issuers */
-export function showIssuers(issuers) {
-  if (!issuers.length) return put(hiddenSection("issuers"));
+/** @param {Update<Issuer[]>} update */
+export function showIssuers({ data: issuers, fault }) {
+  if (fault) return put(el("div", { id: "issuers" }, el("p", {}, "The issuers of workload logins are not available."), trouble(fault)));
+  if (!issuers?.length) return put(hiddenSection("issuers"));
   showList({
     id: "issuers", title: "Issuers of workload logins", rows: issuers, empty: "", words: i => `${i.name} ${i.url}`,
     columns: [
