@@ -23,6 +23,8 @@ type AppSurvey struct {
 	Includes func(bus.AppAccount) bool
 	// SkipsConsumers leaves the numbers of consumers at 0, which spares the servers listing them.
 	SkipsConsumers bool
+	// SkipsUsage leaves the accounts' usage and streams empty, which spares the servers two requests for each account.
+	SkipsUsage bool
 }
 
 // appSubjects are the subjects of the requests to all servers.
@@ -54,25 +56,36 @@ func (s AppSurvey) Run(ctx context.Context) (bus.AppAccountList, error) {
 	addLeafSettings(accounts, servers, s.Conn.MaxPayload())
 	markAcceptedSingleReplicas(accounts, servers)
 
-	// Query the usage of all accounts in parallel.
-	responsive := slices.Sorted(maps.Keys(servers))
+	answered := slices.Sorted(maps.Keys(servers))
+	if !s.SkipsUsage {
+		answered, err = s.fetchUsageOfAll(ctx, accounts, answered)
+	}
+
+	list := bus.AppAccountList{Accounts: accounts, Missing: []string{}}
+	for _, node := range slices.Sorted(slices.Values(s.Nodes)) {
+		if !slices.Contains(answered, node) {
+			list.Missing = append(list.Missing, node)
+		}
+	}
+	return list, err
+}
+
+// fetchUsageOfAll fills in the streams and usage of the accounts in parallel. It returns those of the nodes that answered
+// every request.
+func (s AppSurvey) fetchUsageOfAll(ctx context.Context, accounts []bus.AppAccountInfo, nodes []string) (answered []string, err error) {
 	respondersByAccount := make([][]string, len(accounts))
 	errs := make([]error, len(accounts))
 	var requests sync.WaitGroup
 	for i := range accounts {
-		requests.Go(func() { respondersByAccount[i], errs[i] = s.fetchUsage(ctx, &accounts[i], responsive) })
+		requests.Go(func() { respondersByAccount[i], errs[i] = s.fetchUsage(ctx, &accounts[i], nodes) })
 	}
 	requests.Wait()
 
-	// A node is missing if it failed to answer any of the requests.
-	list := bus.AppAccountList{Accounts: accounts, Missing: []string{}}
-	for _, node := range slices.Sorted(slices.Values(s.Nodes)) {
-		lacksNode := func(nodes []string) bool { return !slices.Contains(nodes, node) }
-		if lacksNode(responsive) || slices.ContainsFunc(respondersByAccount, lacksNode) {
-			list.Missing = append(list.Missing, node)
-		}
+	answered = slices.Clone(nodes)
+	for _, responders := range respondersByAccount {
+		answered = slices.DeleteFunc(answered, func(node string) bool { return !slices.Contains(responders, node) })
 	}
-	return list, errors.Join(errs...)
+	return answered, errors.Join(errs...)
 }
 
 // mergeAccounts returns the selected accounts that any of the servers has, sorted by name, each with the nodes that
@@ -104,11 +117,39 @@ func (s AppSurvey) mergeAccounts(servers map[string]AppAccounts) []bus.AppAccoun
 	return accounts
 }
 
-// appStream converts s, a replica of a stream in account, to its API representation.
-func (s JszStream) appStream(account bus.AppAccount) bus.AppStream {
+// usageReport is the part of a [Jsz] that a survey needs. An account can have thousands of consumers, and decoding all
+// of their fields would take almost twice as long.
+type usageReport struct {
+	Accounts []struct {
+		Name    string           `json:"name"`
+		Storage uint64           `json:"storage"`
+		Memory  uint64           `json:"memory"`
+		Streams []replicaSummary `json:"stream_detail"`
+	} `json:"account_details"`
+}
+
+// replicaSummary is the part of a [JszStream] that a survey needs.
+type replicaSummary struct {
+	Name      string `json:"name"`
+	RaftGroup string `json:"stream_raft_group"`
+	State     struct {
+		Messages uint64 `json:"messages"`
+		Bytes    uint64 `json:"bytes"`
+	} `json:"state"`
+	Cluster struct {
+		Group  string `json:"raft_group"`
+		Leader string `json:"leader"`
+	} `json:"cluster"`
+	Consumers []struct {
+		Name string `json:"name"`
+	} `json:"consumer_detail"`
+}
+
+// appStream converts r, a replica of a stream in account, to its API representation.
+func (r replicaSummary) appStream(account bus.AppAccount) bus.AppStream {
 	return bus.AppStream{
-		Account: account, Name: s.Name, Memory: s.IsInMemory(), SingleReplica: s.Cluster.Group == "",
-		Leader: s.Cluster.Leader, Messages: s.State.Messages, Bytes: s.Bytes(),
+		Account: account, Name: r.Name, Memory: memoryGroupPattern.MatchString(r.RaftGroup), SingleReplica: r.Cluster.Group == "",
+		Leader: r.Cluster.Leader, Messages: r.State.Messages, Bytes: r.State.Bytes,
 	}
 }
 
@@ -117,7 +158,7 @@ func (s JszStream) appStream(account bus.AppAccount) bus.AppStream {
 func (s AppSurvey) fetchUsage(ctx context.Context, info *bus.AppAccountInfo, nodes []string) (answered []string, err error) {
 	// Both kinds of response are decoded into this type. Only CONNZ has num_connections.
 	type response struct {
-		Jsz
+		usageReport
 		IsConnz *int `json:"num_connections"`
 		Total   int  `json:"total"`
 	}
@@ -127,7 +168,7 @@ func (s AppSurvey) fetchUsage(ctx context.Context, info *bus.AppAccountInfo, nod
 	jsz := JszRequest{Account: account, Streams: true, Consumers: !s.SkipsConsumers, RaftGroups: true}.To(s.subjects().jsz)
 	connz := Request{s.subjects().connz, fmt.Sprintf(`{"auth":true,"acc":%q,"limit":1}`, account)}
 
-	jszByNode := map[string]Jsz{}
+	jszByNode := map[string]usageReport{}
 	connections := map[string]int{}
 	versions := map[string]string{}
 	for r, askErr := range askAll[response](ctx, s.Conn, jsz, connz) {
@@ -139,7 +180,7 @@ func (s AppSurvey) fetchUsage(ctx context.Context, info *bus.AppAccountInfo, nod
 			connections[r.Server.Name] = r.Data.Total
 			versions[r.Server.Name] = r.Server.Version
 		default:
-			jszByNode[r.Server.Name] = r.Data.Jsz
+			jszByNode[r.Server.Name] = r.Data.usageReport
 		}
 		if len(jszByNode) == len(nodes) && len(connections) == len(nodes) {
 			break
@@ -159,7 +200,7 @@ func (s AppSurvey) fetchUsage(ctx context.Context, info *bus.AppAccountInfo, nod
 
 // mergeJsz fills in the streams and storage usage of an application account in info. Each server's JSZ response
 // describes only the replicas on that server, so it merges them into one description per stream.
-func mergeJsz(info *bus.AppAccountInfo, jszByNode map[string]Jsz) {
+func mergeJsz(info *bus.AppAccountInfo, jszByNode map[string]usageReport) {
 	replicasByStream := map[string][]placedReplica{}
 	for _, node := range slices.Sorted(maps.Keys(jszByNode)) {
 		for _, account := range jszByNode[node].Accounts {
@@ -189,7 +230,7 @@ func mergeJsz(info *bus.AppAccountInfo, jszByNode map[string]Jsz) {
 
 // placedReplica is a replica together with the node that reported it.
 type placedReplica struct {
-	*JszStream
+	*replicaSummary
 	node string
 }
 
@@ -230,10 +271,16 @@ func (m *Monitor) AppStreams(ctx context.Context) (streams []bus.AppStream, err 
 			continue
 		}
 
-		details, readErr := m.pollJsz(ctx, JszRequest{Account: a.Name, Streams: true, RaftGroups: true})
-		err = errors.Join(err, readErr)
-		for _, s := range details.StreamsOf(a.Name) {
-			streams = append(streams, s.appStream(account))
+		var report usageReport
+		request := JszRequest{Account: a.Name, Streams: true, RaftGroups: true}
+		err = errors.Join(err, m.ReadAtMost(ctx, request.Path(), maxPolledBytes, &report))
+		for _, details := range report.Accounts {
+			if details.Name != a.Name {
+				continue
+			}
+			for _, replica := range details.Streams {
+				streams = append(streams, replica.appStream(account))
+			}
 		}
 	}
 
