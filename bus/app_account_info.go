@@ -15,6 +15,10 @@ type AppAccountList struct {
 type AppAccountQuery struct {
 	Account AppAccount
 	User    string // only the accounts for which this user has a grant
+
+	// SkipUsage allows the result to omit the accounts' usage, streams and StrictWildcards. That is much faster with many
+	// accounts, because the servers needn't be asked about each one.
+	SkipUsage bool
 }
 
 // AppAccountInfo is the state of an application account.

@@ -14,6 +14,8 @@ type UserQuery struct {
 	Invite string // the ID of the reusable invite with which the user joined
 	After  string // cursor: the next value of the previous page
 	Limit  int    // largest number of entries in the page, at most 500; 0 means 100
+
+	SimilarTo string // selects the usernames that are one typo away from this name
 }
 
 // UserPatch contains changes of a user. A nil field changes nothing.

@@ -2,11 +2,14 @@ package client
 
 import (
 	"context"
+	"encoding/binary"
+	"math"
 	"slices"
 	"strings"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/protocol"
+	"unibus.internal/bus/wire/typo"
 )
 
 // This file reads the lists whose filters a node of the previous release lacks. During an upgrade, such a node may
@@ -45,24 +48,54 @@ type usersPage struct {
 }
 
 // Users returns one page of users, sorted by key. To get the following page, call it again with q.After set to next. On
-// the last page, next is empty. With q.Prefix or q.Invite, an earlier page may be short or empty. Only admins
-// may call it.
+// the last page, next is empty. With q.Prefix, q.Invite or q.SimilarTo, an earlier page may be short or empty.
+// Only admins may call it.
 func (c *Client) Users(ctx context.Context, q bus.UserQuery) (users []bus.UserInfo, next string, err error) {
 	out, err := getFiltered[usersPage](ctx, c, "/v1/users",
-		[]any{"status", q.Status, "role", q.Role, "after", q.After, "limit", q.Limit}, "prefix", q.Prefix, "invite", q.Invite)
+		[]any{"status", q.Status, "role", q.Role, "after", q.After, "limit", q.Limit},
+		"prefix", q.Prefix, "invite", q.Invite, "similar_to", q.SimilarTo)
 	return slices.DeleteFunc(out.Users, func(u bus.UserInfo) bool {
-		return !strings.HasPrefix(string(u.Handle), q.Prefix) || (q.Invite != "" && u.Invite != q.Invite)
+		return !strings.HasPrefix(string(u.Handle), q.Prefix) || (q.Invite != "" && u.Invite != q.Invite) ||
+			(q.SimilarTo != "" && !typo.IsOneApart(string(u.Handle), q.SimilarTo))
 	}), out.Next, err
+}
+
+// minRequestsToCompare is the number of requests from which UsersByKey checks whether listing all users takes fewer.
+const minRequestsToCompare = 4
+
+// estimatePages returns about how many pages all users fill. Keys are random and pages are sorted by key, so if the first
+// page ends a tenth of the way through all possible keys, there are about ten.
+func estimatePages(firstPage []bus.UserInfo) int {
+	if len(firstPage) == 0 {
+		return math.MaxInt
+	}
+	lastKey := firstPage[len(firstPage)-1].SignPub
+	return math.MaxUint16 / (int(binary.BigEndian.Uint16(lastKey[:])) + 1)
 }
 
 // UsersByKey returns the users who have the given keys, sorted by key. It includes any other keys with the same
 // usernames, which key rotations leave behind, and ignores unknown keys. Only admins and auditors may call it.
 func (c *Client) UsersByKey(ctx context.Context, keys []bus.UserKey) ([]bus.UserInfo, error) {
+	if requests := len(keys) / protocol.MaxKeysPerQuery; requests >= minRequestsToCompare {
+		firstPage, next, err := c.Users(ctx, bus.UserQuery{Limit: maxPageSize})
+		if err != nil {
+			return nil, err
+		}
+		if next == "" {
+			return pickUsers(firstPage, keys), nil
+		}
+		if estimatePages(firstPage) < requests {
+			rest, err := c.AllUsers(ctx, bus.UserQuery{After: next})
+			return pickUsers(append(firstPage, rest...), keys), err
+		}
+	}
+
 	users := []bus.UserInfo{}
 	for batch := range slices.Chunk(keys, protocol.MaxKeysPerQuery) {
 		found, err := c.requestUsersByKey(ctx, batch)
 		if isUnknownParameter(err) {
-			return c.pickFromAllUsers(ctx, keys)
+			all, err := c.AllUsers(ctx, bus.UserQuery{})
+			return pickUsers(all, keys), err
 		}
 		if err != nil {
 			return nil, err
@@ -88,9 +121,8 @@ func (c *Client) requestUsersByKey(ctx context.Context, keys []bus.UserKey) ([]b
 	})
 }
 
-// pickFromAllUsers returns the same as UsersByKey, without the node's help.
-func (c *Client) pickFromAllUsers(ctx context.Context, keys []bus.UserKey) ([]bus.UserInfo, error) {
-	users, err := c.AllUsers(ctx, bus.UserQuery{})
+// pickUsers reduces a list of all users to those that UsersByKey returns for keys.
+func pickUsers(users []bus.UserInfo, keys []bus.UserKey) []bus.UserInfo {
 	handles := map[bus.UserKey]bus.Handle{}
 	for _, u := range users {
 		handles[u.SignPub] = u.Handle
@@ -99,7 +131,7 @@ func (c *Client) pickFromAllUsers(ctx context.Context, keys []bus.UserKey) ([]bu
 	for _, k := range keys {
 		isWanted[handles[k]] = true
 	}
-	return slices.DeleteFunc(users, func(u bus.UserInfo) bool { return !isWanted[u.Handle] }), err
+	return slices.DeleteFunc(users, func(u bus.UserInfo) bool { return !isWanted[u.Handle] })
 }
 
 // getFiltered sends a GET request with the parameters in query and newFilters, which both alternate names and values.

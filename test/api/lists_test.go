@@ -121,12 +121,24 @@ func (w *listWorld) testFilters(t *testing.T) {
 	users, err = admin.AllUsers(ctx, bus.UserQuery{Invite: "0123456789abcdef"})
 	wantRows(t, "users by invite", users, err, "")
 
-	keys := []bus.UserKey{w.viewer.Key()}
-	for range 150 { // more than fit in one request
-		keys = append(keys, team.NewPerson(t, "unknown").Key())
+	users, err = admin.AllUsers(ctx, bus.UserQuery{SimilarTo: "amiler"})
+	wantRows(t, "users with a similar name", users, err, "mailer")
+	users, err = admin.AllUsers(ctx, bus.UserQuery{Status: bus.Suspended})
+	wantRows(t, "users by status", users, err, "bank-suspended")
+
+	for _, count := range []int{150, 450} { // more than fit in one request, and so many that listing all users is cheaper
+		keys := []bus.UserKey{w.viewer.Key()}
+		for range count {
+			keys = append(keys, team.NewPerson(t, "unknown").Key())
+		}
+		users, err = admin.UsersByKey(ctx, append(keys, w.limited.Key(), w.viewer.Key()))
+		wantRows(t, "users by key", users, err, "limited viewer")
 	}
-	users, err = admin.UsersByKey(ctx, append(keys, w.limited.Key(), w.viewer.Key()))
-	wantRows(t, "users by key", users, err, "limited viewer")
+
+	list, err := admin.AppAccounts(ctx, bus.AppAccountQuery{SkipUsage: true})
+	if err != nil || len(list.Accounts) != 2 || !list.Accounts[0].Declared || len(list.Missing) > 0 {
+		t.Errorf("without their usage, want both accounts from all nodes: %+v, %v", list, err)
+	}
 }
 
 func (w *listWorld) testViewerSeesTheAccount(t *testing.T) {

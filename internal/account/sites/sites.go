@@ -5,6 +5,7 @@
 package sites
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -42,7 +43,8 @@ type Site struct {
 // entry per account. A site whose token has expired or was disabled by a restore is included, because nobody decided to
 // remove it.
 func Known(state access.State) (known []Site) {
-	for _, user := range state.Users() {
+	byName := func(a, b access.UserRevision) int { return cmp.Compare(a.Handle, b.Handle) }
+	for _, user := range slices.SortedStableFunc(access.UsersWith(state, access.HasLeafToken), byName) {
 		userStart := len(known) // the index at which this user's entries begin
 		for _, token := range user.LoginTokens() {
 			endReason := user.TokenEnd(token, state.Now)

@@ -144,10 +144,10 @@ func IsRequestValid(s State, key bus.UserKey, request bus.AccessRequest) bool {
 // oldest first.
 func AccessRequests(s State) []bus.AccessRequestInfo {
 	out := []bus.AccessRequestInfo{}
-	s.table.usersByHandle.Scan(func(_ string, e *entry) bool {
+	for _, e := range slices.SortedFunc(s.table.usersByTrait.all(string(hasRequests)), compareUsernames) {
 		u := e.user
-		if u.Asks == nil || !u.ActiveAt(s.Now) { // Asks holds the user's access requests
-			return true
+		if !u.ActiveAt(s.Now) {
+			continue
 		}
 
 		requests := u.Requests()
@@ -160,8 +160,7 @@ func AccessRequests(s State) []bus.AccessRequestInfo {
 				out = append(out, info)
 			}
 		}
-		return true
-	})
+	}
 
 	slices.SortFunc(out, func(a, b bus.AccessRequestInfo) int { return a.At.Compare(b.At) })
 	return out

@@ -87,14 +87,13 @@ func accessEndTime(u record.User) *time.Time {
 // since. There is one for each such replacement and each of that user's rooms. Other members need to know, because
 // whoever controls the identity provider could impersonate a user in this way.
 func keyReplacedNotices(s State, since time.Time) (notices []Announcement) {
-	s.table.usersByHandle.Scan(func(_ string, e *entry) bool {
+	for e := range withPrefix(s.table.rotations, "") {
 		keyRecord := e.user // each key that a user has had has a user record of its own
 
 		// Skip all records except those of new keys from such a replacement.
-		if keyRecord.Rotates == nil || // the key didn't replace another
-			keyRecord.Becomes != "" || // the replacement hasn't finished
+		if keyRecord.Becomes != "" || // the replacement hasn't finished
 			keyRecord.CreatedBy != bus.SSOActor || !keyRecord.CreatedAt.After(since) {
-			return true
+			continue
 		}
 
 		// The key may have been replaced again since, so take the rooms and the username from the user's newest record.
@@ -110,7 +109,6 @@ func keyReplacedNotices(s State, since time.Time) (notices []Announcement) {
 				})
 			}
 		}
-		return true
-	})
+	}
 	return notices
 }

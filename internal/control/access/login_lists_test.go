@@ -243,6 +243,7 @@ func BenchmarkLists(b *testing.B) {
 			{"users-by-prefix", func() { keysOf(access.UsersWithPrefix(s, "shop-1", "")) }},
 			{"users-by-key", func() { keysOf(access.UsersWithKeys(s, keys[:20], "")) }},
 			{"seen-by-one-user", func() { access.SeenBy(s, keys[0]) }},
+			{"users-with-similar-name", func() { keysOf(access.CandidateUsers(s, bus.UserQuery{SimilarTo: "shpo-1"})) }},
 			{"apply-record", func() { table.Clone().Put(changed) }},
 		} {
 			b.Run(fmt.Sprintf("%s/users=%d", c.name, size), func(b *testing.B) {

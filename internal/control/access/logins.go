@@ -128,18 +128,6 @@ func (s State) TokenHolder(id string) (record.User, bool) {
 	return *e.user, true
 }
 
-// UsersWithLogins returns the users who have or had an application account grant, a login token or a workload login,
-// sorted by key. It leaves out replaced keys, and new keys whose rotation hasn't finished.
-func (s State) UsersWithLogins() (users []record.User) {
-	users = slices.Grow(users, s.table.withLogins.Len())
-	for e := range withPrefix(s.table.withLogins, "") {
-		if isCurrentKey(e.user) {
-			users = append(users, *e.user)
-		}
-	}
-	return users
-}
-
 // indexLogins adds the user record e to the indexes of account grants, login tokens and workload logins, or removes it.
 func (t *Table) indexLogins(e *entry, op indexOp) {
 	add := op == addToIndex

@@ -50,8 +50,8 @@ func (t *Table) updateMemberIndexes(e *entry, op indexOp) {
 	}
 }
 
-// indexUser adds the user record e to the indexes of single sign-on accounts, key rotations, logins and creators, or
-// removes it.
+// indexUser adds the user record e to the indexes of single sign-on accounts, key rotations, logins, creators and
+// traits, or removes it.
 func (t *Table) indexUser(e *entry, op indexOp) {
 	add := op == addToIndex
 	u := e.user
@@ -65,7 +65,10 @@ func (t *Table) indexUser(e *entry, op indexOp) {
 		setIf(t.rotations, u.Rotates.Hex()+" "+string(u.Handle)+" "+e.key, e, add)
 	}
 	t.indexLogins(e, op)
-	t.countCreators(e, op)
+	t.indexCreators(e, op)
+	for trait := range traitsOf(u) {
+		t.usersByTrait.update(string(trait), e, op)
+	}
 }
 
 // setIf stores v under key if set is true, and otherwise deletes key.

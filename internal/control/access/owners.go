@@ -67,11 +67,14 @@ func UsesOwners(s State) bool {
 		}
 	}
 
-	return slices.ContainsFunc(s.UsersWithLogins(), func(u record.User) bool {
+	for u := range CurrentUsersWith(s, InvolvesOwners) {
 		isOwnersBusiness := func(g record.AccountGrant) bool {
 			_, isValid := u.GrantFor(g.Account, s.Now)
 			return u.HasOwnerGrant(g.Account, s.Now) || (g.Delegated && isValid)
 		}
-		return u.Status != bus.Revoked && (u.Home != "" || slices.ContainsFunc(u.AccountGrants(), isOwnersBusiness))
-	})
+		if u.Status != bus.Revoked && (u.Home != "" || slices.ContainsFunc(u.AccountGrants(), isOwnersBusiness)) {
+			return true
+		}
+	}
+	return false
 }

@@ -9,103 +9,104 @@ import (
 	"unibus.internal/internal/control/record"
 )
 
-// SeenIndex lists the credentials of a State by the nkey that created or saw them. Building it reads all users once, so
-// use one index to ask about many users.
+// SeenIndex finds the credentials of a State by the nkey that created or saw them. Building it reads all hooks and
+// issuers, so use one index to ask about many users.
 type SeenIndex struct {
-	state     State
-	machines  map[string][]UserRevision
-	unmarked  map[string][]record.User // may be applications, but aren't marked as machines
-	tokens    map[string][]bus.LoginTokenInfo
-	workloads map[string][]bus.WorkloadInfo
-	issuers   map[string][]bus.IssuerName
-	hooks     map[string][]bus.HookInfo
+	state   State
+	issuers map[string][]bus.IssuerName
+	hooks   map[string][]bus.HookInfo
 }
 
-// NewSeenIndex indexes the credentials in s that still work, and all machine users.
+// NewSeenIndex indexes the credentials in s that still work.
 func NewSeenIndex(s State) *SeenIndex {
-	index := NewSeenHookIndex(s)
-	index.addUsers()
-	index.addLogins()
+	index := &SeenIndex{state: s, issuers: map[string][]bus.IssuerName{}, hooks: map[string][]bus.HookInfo{}}
+	index.addHooks()
 	index.addIssuers()
 	return index
 }
 
-// NewSeenIndexFor returns an index that is complete only for user k. Most users have created nothing for anybody else,
-// and then it doesn't take reading all users.
-func NewSeenIndexFor(s State, k bus.UserKey) *SeenIndex {
-	for nkey := range s.keyAndFormerKeys(k) {
-		if _, isCreator := s.table.creatorCounts.Get(nkey); isCreator {
-			return NewSeenIndex(s)
+// indexCreators adds the user record e to Table.usersByCreator, or removes it.
+func (t *Table) indexCreators(e *entry, op indexOp) {
+	update := func(creator string) {
+		if creator != "" && creator != record.DirectActor { // nobody asks about these, because they aren't keys
+			t.usersByCreator.update(creator, e, op)
 		}
 	}
-	index := NewSeenHookIndex(s)
-	index.addIssuers()
-	return index
-}
 
-// countCreators counts who created the user record e and its logins in Table.creatorCounts, or takes that back. It must
-// cover every creator that addUsers and addLogins index, except for users' own tokens, which SeenBy never lists.
-func (t *Table) countCreators(e *entry, op indexOp) {
-	count := func(creator string) {
-		n, _ := t.creatorCounts.Get(creator)
-		if op == addToIndex {
-			n++
-		} else {
-			n--
-		}
-		setIf(t.creatorCounts, creator, n, n > 0)
-	}
-
-	count(e.user.CreatedBy)
+	update(e.user.CreatedBy)
 	for _, token := range e.user.LoginTokens() {
-		if token.CreatedBy != e.user.Key.NKey() {
-			count(token.CreatedBy)
-		}
+		update(token.CreatedBy)
 	}
 	for _, w := range e.user.WorkloadLogins() {
-		count(w.CreatedBy)
+		update(w.CreatedBy)
 	}
 }
 
-// NewSeenHookIndex indexes only the hooks in s, which doesn't take reading all users. Its SeenBy lists the hooks whose
-// secret a user has seen themselves.
-func NewSeenHookIndex(s State) *SeenIndex {
-	index := &SeenIndex{
-		state: s, machines: map[string][]UserRevision{}, unmarked: map[string][]record.User{}, tokens: map[string][]bus.LoginTokenInfo{},
-		workloads: map[string][]bus.WorkloadInfo{}, issuers: map[string][]bus.IssuerName{}, hooks: map[string][]bus.HookInfo{},
-	}
-	index.addHooks()
-	return index
-}
-
-func (index *SeenIndex) addUsers() {
-	for u := range UsersAfter(index.state, "") {
-		switch kind := u.Kind(); {
-		case kind.IsMachine(): // even if it is revoked, because what was created with its key may still work
-			creator := index.state.creatorOfKey(u.User)
-			index.machines[creator] = append(index.machines[creator], u)
-		case !kind.IsHook() && !kind.UsesSSO() && u.Status != bus.Revoked:
-			creator := index.state.creatorOfKey(u.User)
-			index.unmarked[creator] = append(index.unmarked[creator], u.User)
+// keysRegisteredBy returns the records of the keys that nkey has registered. No record says whether it also generated
+// them. If a user has replaced their key themselves, the new key counts as registered by whoever registered the former
+// one, because anybody who had that key could have made the replacement.
+func (s State) keysRegisteredBy(nkey string) (keys []*entry) {
+	for e := range s.table.usersByCreator.all(nkey) {
+		if e.user.CreatedBy == nkey && !IsSelfRotated(*e.user) {
+			keys = append(keys, e)
 		}
 	}
-}
 
-func (index *SeenIndex) addLogins() {
-	now := index.state.Now
-	for _, u := range index.state.UsersWithLogins() {
-		for _, t := range u.LoginTokens() {
-			if u.TokenEnd(t, now) == "" {
-				index.tokens[t.CreatedBy] = append(index.tokens[t.CreatedBy], TokenInfo(u, t, now))
+	// A key replaces only one other, and no chain above began with a replacement, so none leads into a cycle.
+	for i := 0; i < len(keys); i++ {
+		for e := range withPrefix(s.table.rotations, keys[i].key+" ") {
+			if IsSelfRotated(*e.user) {
+				keys = append(keys, e)
 			}
 		}
 	}
+	return keys
+}
 
-	for _, w := range index.state.WorkloadLogins() {
-		if w.Ended == "" {
-			index.workloads[w.CreatedBy] = append(index.workloads[w.CreatedBy], w)
+// unmarkedUsersAddedBy returns the users whose key nkey has registered, and who may be applications although they aren't
+// marked as machines. It leaves out person.
+func (s State) unmarkedUsersAddedBy(person Person, nkey string) (names []bus.Handle) {
+	for _, e := range s.keysRegisteredBy(nkey) {
+		kind := e.user.Kind()
+		isUnmarked := !kind.IsMachine() && !kind.IsHook() && !kind.UsesSSO()
+		if isUnmarked && e.user.Status != bus.Revoked && !person.HasKey(e.user.Key) {
+			names = append(names, e.user.Handle)
 		}
 	}
+	return names
+}
+
+// tokensCreatedBy returns the working login tokens that nkey has created for users other than person.
+func (s State) tokensCreatedBy(person Person, nkey string) (tokens []bus.LoginTokenInfo) {
+	for e := range s.table.usersByCreator.all(nkey) {
+		if !isCurrentKey(e.user) {
+			continue
+		}
+		for _, t := range e.user.LoginTokens() {
+			if t.CreatedBy != nkey || e.user.TokenEnd(t, s.Now) != "" {
+				continue
+			}
+			if holder, _ := s.TokenHolder(t.ID); !person.HasKey(holder.Key) {
+				tokens = append(tokens, TokenInfo(*e.user, t, s.Now))
+			}
+		}
+	}
+	return tokens
+}
+
+// workloadsCreatedBy returns the working workload logins that nkey has created.
+func (s State) workloadsCreatedBy(nkey string) (logins []bus.WorkloadInfo) {
+	for e := range s.table.usersByCreator.all(nkey) {
+		if e.user.Workloads == nil || !s.hasHandle(*e.user) { // the logins of a replaced key are only copies
+			continue
+		}
+		for _, w := range workloadInfos(*e.user, s.Now) {
+			if w.CreatedBy == nkey && w.Ended == "" {
+				logins = append(logins, w)
+			}
+		}
+	}
+	return logins
 }
 
 func (index *SeenIndex) addIssuers() {
@@ -129,7 +130,7 @@ func (index *SeenIndex) addHooks() {
 }
 
 // SeenBy is like SeenIndex.SeenBy, for a single user.
-func SeenBy(s State, k bus.UserKey) bus.Credentials { return NewSeenIndexFor(s, k).SeenBy(k) }
+func SeenBy(s State, k bus.UserKey) bus.Credentials { return NewSeenIndex(s).SeenBy(k) }
 
 // SeenBy answers the question "which secrets could user k still use after being revoked?". It returns other users'
 // credentials that k has created or seen, and that still work: machine users' keys, login tokens and webhooks. It also
@@ -144,7 +145,7 @@ func (index *SeenIndex) SeenBy(k bus.UserKey) (seen bus.Credentials) {
 	// The user may have kept the key of any machine user that they added. So whatever was created or seen with such a
 	// key counts too.
 	userAndMachineKeys := maps.Clone(userKeys)
-	for _, u := range index.machinesAddedBy(person, userKeys) {
+	for _, u := range index.state.machinesAddedBy(person, userKeys) {
 		userAndMachineKeys[u.Key.NKey()] = true
 		if u.Status != bus.Revoked && !u.KeyDisabled {
 			seen.Keys = append(seen.Keys, index.state.UserInfo(u))
@@ -152,23 +153,27 @@ func (index *SeenIndex) SeenBy(k bus.UserKey) (seen bus.Credentials) {
 	}
 
 	for _, nkey := range slices.Sorted(maps.Keys(userAndMachineKeys)) {
-		for _, u := range index.unmarked[nkey] {
-			if !person.HasKey(u.Key) {
-				seen.UnmarkedUsers = append(seen.UnmarkedUsers, u.Handle)
-			}
-		}
-		for _, t := range index.tokens[nkey] {
-			if holder, _ := index.state.TokenHolder(t.ID); !person.HasKey(holder.Key) {
-				seen.Tokens = append(seen.Tokens, t)
-			}
-		}
+		seen.UnmarkedUsers = append(seen.UnmarkedUsers, index.state.unmarkedUsersAddedBy(person, nkey)...)
+		seen.Tokens = append(seen.Tokens, index.state.tokensCreatedBy(person, nkey)...)
 		for _, hook := range index.hooks[nkey] {
 			seen.Hooks = append(seen.Hooks, withHowSeen(hook, userKeys, userAndMachineKeys))
 		}
-		seen.Workloads = append(seen.Workloads, index.workloads[nkey]...)
+		seen.Workloads = append(seen.Workloads, index.state.workloadsCreatedBy(nkey)...)
 		seen.Issuers = append(seen.Issuers, index.issuers[nkey]...)
 	}
 	return sortedCredentials(seen)
+}
+
+// HooksSeenBy returns the working hooks whose secret user k has seen themselves, with their current key or a former one.
+func (index *SeenIndex) HooksSeenBy(k bus.UserKey) []bus.HookInfo {
+	var seen bus.Credentials
+	userKeys := index.state.keyAndFormerKeys(k)
+	for nkey := range userKeys {
+		for _, hook := range index.hooks[nkey] {
+			seen.Hooks = append(seen.Hooks, withHowSeen(hook, userKeys, userKeys))
+		}
+	}
+	return sortedCredentials(seen).Hooks
 }
 
 // withHowSeen returns hook with the fields that say how much of it a user knows. userKeys are the user's own keys, and
@@ -218,7 +223,7 @@ func KeysHeldBy(s State, person Person) map[string]bool {
 	for k := range person.keys {
 		held[k.NKey()] = true
 	}
-	for _, u := range NewSeenIndex(s).machinesAddedBy(person, held) {
+	for _, u := range s.machinesAddedBy(person, held) {
 		held[u.Key.NKey()] = true
 	}
 	return held
@@ -227,25 +232,19 @@ func KeysHeldBy(s State, person Person) map[string]bool {
 // machinesAddedBy returns the machine users whose key was registered by one of nkeys, which are person's keys, or by
 // another such machine user. It includes keys that are now revoked or disabled, because what was created with them may
 // still work.
-func (index *SeenIndex) machinesAddedBy(person Person, nkeys map[string]bool) (added []UserRevision) {
+func (s State) machinesAddedBy(person Person, nkeys map[string]bool) (added []UserRevision) {
 	// Search breadth first, with creators as the queue. Each machine has one creator, and none of person's keys is added
 	// to the queue, so no creator is visited twice.
 	for creators := slices.Sorted(maps.Keys(nkeys)); len(creators) > 0; creators = creators[1:] {
-		for _, u := range index.machines[creators[0]] {
-			if nkey := u.Key.NKey(); !person.HasKey(u.Key) && !nkeys[nkey] {
-				added = append(added, u)
+		for _, e := range s.keysRegisteredBy(creators[0]) {
+			if !e.user.Kind().IsMachine() || person.HasKey(e.user.Key) {
+				continue
+			}
+			if nkey := e.user.Key.NKey(); !nkeys[nkey] {
+				added = append(added, e.asUser())
 				creators = append(creators, nkey)
 			}
 		}
 	}
 	return added
-}
-
-// creatorOfKey returns who registered u's key. No record says whether they also generated it. If the user has replaced their
-// key themselves, it returns who registered the former key, because anybody who had that key could have made the replacement.
-func (s State) creatorOfKey(u record.User) string {
-	for seen := map[bus.UserKey]bool{}; IsSelfRotated(u) && !seen[u.Key]; u, _, _ = s.User(*u.Rotates) {
-		seen[u.Key] = true // damaged records may form a cycle
-	}
-	return u.CreatedBy
 }

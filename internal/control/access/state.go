@@ -158,6 +158,16 @@ func (s State) Rooms() (out []RoomRevision) {
 	return out
 }
 
+// RoomIDsAfter yields the IDs of the rooms in order, starting with the first that is greater than after.
+func RoomIDsAfter(s State, after bus.RoomID) iter.Seq[bus.RoomID] {
+	prefix := RoomKey("")
+	return func(yield func(bus.RoomID) bool) {
+		s.table.records.Ascend(RoomKey(after), func(key string, e *entry) bool {
+			return strings.HasPrefix(key, prefix) && (e.room == nil || e.room.ID == after || yield(e.room.ID))
+		})
+	}
+}
+
 // MembershipRevision is a membership with the revision of its record.
 type MembershipRevision struct {
 	record.Membership

@@ -38,7 +38,8 @@ type Table struct {
 	withLogins        index[*entry]              // users with account grants, login tokens or workload logins, by key
 	tokens            index[*entry]              // users by the ID of each of their login tokens
 	audiences         index[*entry]              // users by the audience of each of their workload logins, and key
-	creatorCounts     index[int]                 // the number of users and logins that each actor has created
+	usersByCreator    labelIndex                 // users by the nkey that created them, or one of their login tokens or workload logins
+	usersByTrait      labelIndex                 // see Trait
 	usersByAccount    *btree.BTreeG[accountUser] // the users of withLogins by application account and key
 	sharedFields      *sharedFieldsCache         // a pointer, so that a Table stays comparable
 	copying           *sync.Mutex                // held while the indexes are copied, which writes to the originals too
@@ -109,7 +110,7 @@ func NewTable(keep Keep) *Table {
 		permanentCount: newIndex[int](), accounts: newIndex[*entry](),
 		rotations: newIndex[*entry](), sharedFields: &sharedFieldsCache{}, copying: &sync.Mutex{}, enrolled: newIndex[*entry](), inviteUses: newIndex[int](),
 		withLogins: newIndex[*entry](), tokens: newIndex[*entry](), audiences: newIndex[*entry](), usersByAccount: newAccountIndex(),
-		creatorCounts: newIndex[int](),
+		usersByCreator: newLabelIndex(), usersByTrait: newLabelIndex(),
 	}
 }
 
@@ -138,7 +139,8 @@ func (t *Table) Clone() *Table {
 	c.withLogins = t.withLogins.Copy()
 	c.tokens = t.tokens.Copy()
 	c.audiences = t.audiences.Copy()
-	c.creatorCounts = t.creatorCounts.Copy()
+	c.usersByCreator = t.usersByCreator.clone()
+	c.usersByTrait = t.usersByTrait.clone()
 	c.usersByAccount = t.usersByAccount.Copy()
 	return &c
 }

@@ -64,10 +64,10 @@ func (s State) Issuers() (all []bus.Issuer) {
 // WorkloadLogins returns the workload logins of all users, including those that no longer work, sorted by user key and
 // name.
 func (s State) WorkloadLogins() (all []bus.WorkloadInfo) {
-	for e := range withPrefix(s.table.withLogins, "") {
+	for e := range s.table.usersByTrait.all(string(HasWorkloads)) {
 		// hasHandle excludes keys that don't currently own their username, such as replaced keys. Their logins are only
 		// copies.
-		if e.user.Workloads != nil && s.hasHandle(*e.user) {
+		if s.hasHandle(*e.user) {
 			all = append(all, workloadInfos(*e.user, s.Now)...)
 		}
 	}

@@ -27,7 +27,7 @@ func (l *Live) AppAccounts(ctx context.Context, q bus.AppAccountQuery) (bus.AppA
 	if err != nil {
 		return bus.AppAccountList{}, err
 	}
-	list, err := sys.AppSurvey{Conn: l.Conn, Nodes: nodes, Includes: func(name bus.AppAccount) bool {
+	list, err := sys.AppSurvey{Conn: l.Conn, Nodes: nodes, SkipsUsage: q.SkipUsage, Includes: func(name bus.AppAccount) bool {
 		return (q.Account == "" || name == q.Account) && (q.User == "" || userCounts[name] > 0)
 	}}.Run(ctx)
 	if err != nil || len(list.Missing) == len(nodes) {

@@ -15,7 +15,7 @@ import (
 // Users returns one page of users, sorted by key. next is the cursor for the next page, and is empty at the end.
 func (l *Live) Users(_ context.Context, q bus.UserQuery) (users []bus.UserInfo, next string, err error) {
 	state := l.View.State()
-	return pageOfUsers(state, access.UsersWithPrefix(state, q.Prefix, q.After), q)
+	return pageOfUsers(state, access.CandidateUsers(state, q), q)
 }
 
 // AllUsers returns all users that q selects, without pages.
@@ -31,13 +31,13 @@ func (l *Live) UsersByKey(_ context.Context, keys []bus.UserKey) ([]bus.UserInfo
 	return users, err
 }
 
-// UsersAmong is like Users, but considers only the users that UsersByKey returns, and ignores q.Prefix.
+// UsersAmong is like Users, but considers only the users that UsersByKey returns.
 func (l *Live) UsersAmong(keys []bus.UserKey, q bus.UserQuery) (users []bus.UserInfo, next string, err error) {
 	state := l.View.State()
 	return pageOfUsers(state, access.UsersWithKeys(state, keys, q.After), q)
 }
 
-// pageOfUsers returns the first q.Limit candidates that have the status, role and invite in q, and the next cursor.
+// pageOfUsers returns the first q.Limit candidates that pass the filters of q, and the next cursor.
 func pageOfUsers(state access.State, candidates iter.Seq[access.UserRevision], q bus.UserQuery) (users []bus.UserInfo, next string, err error) {
 	if q.After != "" {
 		if _, err := bus.ParseUserKey(q.After); err != nil {
@@ -48,7 +48,7 @@ func pageOfUsers(state access.State, candidates iter.Seq[access.UserRevision], q
 	users = []bus.UserInfo{}
 	limit := cmp.Or(q.Limit, defaultPageSize)
 	for u := range candidates {
-		if q.Invite != "" && (u.Enrollment == nil || u.Enrollment.Invite != q.Invite) {
+		if !access.MatchesNameAndInvite(&u.User, q) {
 			continue
 		}
 		info := state.UserInfo(u)

@@ -58,8 +58,11 @@ func (l *Live) Rooms(_ context.Context, q bus.RoomQuery) (rooms []bus.RoomInfo, 
 
 	var ids []bus.RoomID
 	if q.All {
-		for _, r := range l.View.State().Rooms() {
-			ids = append(ids, r.ID)
+		for id := range access.RoomIDsAfter(l.View.State(), bus.RoomID(q.After)) {
+			if len(ids) > cmp.Or(q.Limit, defaultPageSize) { // one more than fits shows that another page follows
+				break
+			}
+			ids = append(ids, id)
 		}
 	} else {
 		for _, m := range l.View.State().MembershipsOf(l.caller.Key) {

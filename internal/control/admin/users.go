@@ -175,7 +175,12 @@ func (l *Live) RotateUser(ctx context.Context, user string, to bus.UserKey) (bus
 
 // Connections lists the open connections of users.
 func (l *Live) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.ConnectionList, error) {
-	list, err := l.Store.Connections(ctx, q)
+	return l.ConnectionsCovering(ctx, q, nil)
+}
+
+// ConnectionsCovering is like Connections, but may omit those outside scope: see change.Store.ConnectionsCovering.
+func (l *Live) ConnectionsCovering(ctx context.Context, q bus.ConnectionQuery, scope *change.ConnectionScope) (bus.ConnectionList, error) {
+	list, err := l.Store.ConnectionsCovering(ctx, q, scope)
 	// An empty list for a misspelt account would look like proof that it has no connections.
 	isConfirmedEmpty := err == nil && len(list.Connections)+len(list.Missing) == 0
 	if isConfirmedEmpty && q.Account != "" && l.mayKnowOfAccount(l.View.State(), q.Account) {

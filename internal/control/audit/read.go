@@ -1,6 +1,7 @@
 package audit
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -120,6 +121,18 @@ func (q *query) matches(e *bus.AuditEntry) bool {
 	return q.Action == "" || e.Action == q.Action
 }
 
+// mayMatchBlock reports whether an encoded block may have an entry that matches. Searching its text for the wanted user,
+// actor, account and room is many times faster than decoding it, and rules out most blocks of a large cluster.
+func (q *query) mayMatchBlock(data []byte) bool {
+	if bytes.Contains(data, []byte(`\u`)) { // JSON can spell any name with such escapes
+		return true
+	}
+	isInBlock := func(name string) bool { return bytes.Contains(data, []byte(name)) }
+	return (q.users == nil || slices.ContainsFunc(q.users, isInBlock)) &&
+		(q.actors == nil || slices.ContainsFunc(q.actors, isInBlock)) &&
+		isInBlock(string(q.Account)) && isInBlock(string(q.Room))
+}
+
 // isOfKind reports whether e matches a query for kind. A query for denials also gets rejected logins, because users
 // expect them there.
 func isOfKind(e *bus.AuditEntry, kind bus.AuditKind) bool {
@@ -148,6 +161,9 @@ func (q *query) consumerConfig() nats.ConsumerConfig {
 // forEachRecord calls visit for every entry of the audit block m that is after the query's cursor and matches its
 // filters. If visit returns false, forEachRecord stops and returns false.
 func (q *query) forEachRecord(m stream.Message, visit func(bus.AuditRecord) bool) bool {
+	if !q.mayMatchBlock(m.Data) {
+		return true
+	}
 	b, _, err := decodeBlock(m.Data)
 	if err != nil {
 		return true // skip a message that isn't a valid block; Verify reports it

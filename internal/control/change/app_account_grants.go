@@ -91,7 +91,7 @@ func (s *Store) RevokeAccount(ctx context.Context, account bus.AppAccount, k bus
 func (s *Store) ExpiredGrants() map[bus.UserKey][]bus.AppAccount {
 	state := s.State()
 	expiredByUser := map[bus.UserKey][]bus.AppAccount{}
-	for _, u := range state.UsersWithLogins() {
+	for u := range access.CurrentUsersWith(state, access.HasTemporaryGrant) {
 		if _, expired := transition.ExpireGrants(u, state.Now); len(expired) > 0 && u.Status != bus.Revoked {
 			expiredByUser[u.Key] = expired
 		}

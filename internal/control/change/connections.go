@@ -122,6 +122,33 @@ func chooseSweepTimeout(acks lease.Proven, nodes []string) time.Duration {
 func (s *serverClient) listConnections(
 	ctx context.Context, user bus.UserKey, onlyNode string, timeout time.Duration, leafAccounts ...bus.AppAccount,
 ) (sys.ConnectionLists, error) {
+	return s.collectLists(ctx, onlyNode, timeout, func(ctx context.Context, nodes []string) sys.ConnectionLists {
+		return sys.ListWithLinks(ctx, s.conn, nodes, nkeyOrEmpty(user), leafAccounts, s.now) // "links" are the leaf node connections
+	})
+}
+
+// listForQuery returns lists that include the connections in scope of user, or of all users if user is zero. It asks the
+// servers for as few others as it can. See listConnections for onlyNode and the result.
+func (s *serverClient) listForQuery(ctx context.Context, user bus.UserKey, onlyNode string, scope *ConnectionScope) (sys.ConnectionLists, error) {
+	if scope == nil || user != (bus.UserKey{}) {
+		return s.listConnections(ctx, user, onlyNode, shortSweepTimeout)
+	}
+	return s.collectLists(ctx, onlyNode, shortSweepTimeout, func(ctx context.Context, nodes []string) sys.ConnectionLists {
+		return sys.ListInAccounts(ctx, s.conn, nodes, scope.Accounts, nkeyOrEmpty(scope.User), s.now)
+	})
+}
+
+func nkeyOrEmpty(k bus.UserKey) string {
+	if k == (bus.UserKey{}) {
+		return ""
+	}
+	return k.NKey()
+}
+
+// collectLists calls list with the nodes that must answer, and reduces its result to onlyNode unless that is empty.
+func (s *serverClient) collectLists(
+	ctx context.Context, onlyNode string, timeout time.Duration, list func(ctx context.Context, nodes []string) sys.ConnectionLists,
+) (sys.ConnectionLists, error) {
 	nodesToAsk, err := s.nodeNames(ctx)
 	if err != nil {
 		return sys.ConnectionLists{}, err
@@ -134,13 +161,9 @@ func (s *serverClient) listConnections(
 		nodesToAsk = []string{onlyNode}
 	}
 
-	nkey := ""
-	if user != (bus.UserKey{}) {
-		nkey = user.NKey()
-	}
 	listCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	lists := sys.ListWithLinks(listCtx, s.conn, nodesToAsk, nkey, leafAccounts, s.now) // "links" are the leaf node connections
+	lists := list(listCtx, nodesToAsk)
 
 	// A node that didn't respond may have been removed from the cluster since the names were cached.
 	if len(lists.Missing) > 0 {
@@ -168,7 +191,22 @@ func (s *serverClient) listConnections(
 // are unknown. If the query names a node, only that server is queried. The list omits the services' own connections in account
 // BUS.
 func (s *Store) Connections(ctx context.Context, query bus.ConnectionQuery) (bus.ConnectionList, error) {
+	return s.ConnectionsCovering(ctx, query, nil)
+}
+
+// ConnectionScope selects the connections of one user, and all connections to some application accounts.
+type ConnectionScope struct {
+	User     bus.UserKey
+	Accounts []bus.AppAccount
+}
+
+// ConnectionsCovering is like Connections, but may omit the connections outside scope, which saves time in a large cluster.
+// The caller must still remove those that remain. A nil scope includes all connections.
+func (s *Store) ConnectionsCovering(ctx context.Context, query bus.ConnectionQuery, scope *ConnectionScope) (bus.ConnectionList, error) {
 	state := s.core.State()
+	if query.Account != "" {
+		scope = &ConnectionScope{Accounts: []bus.AppAccount{query.Account}}
+	}
 
 	// Resolve the query's user and room filters.
 	var user bus.UserKey
@@ -191,7 +229,7 @@ func (s *Store) Connections(ctx context.Context, query bus.ConnectionQuery) (bus
 	}
 
 	// Ask the servers for their connections.
-	lists, err := s.core.servers.listConnections(ctx, user, query.Server, shortSweepTimeout)
+	lists, err := s.core.servers.listForQuery(ctx, user, query.Server, scope)
 	if err == nil && query.Subject != "" {
 		lists, err = s.core.servers.keepSubscribers(ctx, lists, query)
 	}

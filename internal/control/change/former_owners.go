@@ -11,19 +11,14 @@ import (
 	"unibus.internal/internal/control/record"
 )
 
-// FormerOwners returns the users who have stopped being owners of account within record.FormerOwnerPeriod, and who may still
-// get in with a token, a workload login or an invited user that they created. If account is empty, it covers all accounts.
+// FormerOwners returns the users who have stopped being owners of onlyAccount within record.FormerOwnerPeriod, and who may still
+// get in with a token, a workload login or an invited user that they created. If it is empty, it covers all accounts.
 // The entries are sorted by account and username, and have only what that account's owners may see.
-func FormerOwners(state access.State, account bus.AppAccount) []bus.DepartedUser {
-	accounts := []bus.AppAccount{account}
-	if account == "" {
-		accounts = access.NamedAccounts(state)
-	}
-
+func FormerOwners(state access.State, onlyAccount bus.AppAccount) []bus.DepartedUser {
 	seenIndex := sync.OnceValue(func() *access.SeenIndex { return access.NewSeenIndex(state) })
 	former := []bus.DepartedUser{}
-	for _, account := range accounts {
-		for u := range access.UsersOfAccount(state, account) {
+	for u := range access.CurrentUsersWith(state, access.InvolvesOwners) {
+		for _, account := range accountsToCheck(u, onlyAccount) {
 			if !hasRecentlyLostOwnership(u, account, state.Now) {
 				continue
 			}
@@ -40,6 +35,19 @@ func FormerOwners(state access.State, account bus.AppAccount) []bus.DepartedUser
 		return cmp.Or(cmp.Compare(a.Account, b.Account), cmp.Compare(a.User.Handle, b.User.Handle))
 	})
 	return former
+}
+
+// accountsToCheck returns the accounts that u's record refers to, or just onlyAccount unless that is empty.
+func accountsToCheck(u record.User, onlyAccount bus.AppAccount) []bus.AppAccount {
+	if onlyAccount != "" {
+		return []bus.AppAccount{onlyAccount}
+	}
+	accounts := access.AccountsNamedBy(u)
+	for _, period := range u.OwnershipPeriods() {
+		accounts = append(accounts, period.Account)
+	}
+	slices.Sort(accounts)
+	return slices.Compact(accounts)
 }
 
 // hasRecentlyLostOwnership reports whether u has lost the ownership of account, or their access as a whole while they had it.

@@ -49,7 +49,7 @@ func (s *Store) StoreFetchedKeys(ctx context.Context, fetched FetchedKeys) (Resu
 func (a *Attempt) closeWithdrawnKeyConnections(ctx context.Context, res Result, issuer bus.IssuerName) (Result, error) {
 	var machines []bus.UserKey
 	isLoginOfIssuer := map[string]bool{}
-	for _, u := range a.State().UsersWithLogins() {
+	for u := range access.CurrentUsersWith(a.State(), access.HasWorkloads) {
 		usesIssuer := false
 		for _, login := range u.WorkloadLogins() {
 			if login.Issuer == issuer && login.Ended == "" {

@@ -23,7 +23,7 @@ import (
 func DepartedUsers(state access.State) []bus.DepartedUser {
 	departed := []bus.DepartedUser{}
 	var index *access.SeenIndex // built only if somebody has left
-	for u := range access.UsersAfter(state, "") {
+	for u := range access.UsersWith(state, access.MayBeInactive) {
 		if !hasDeparted(u.User, state.Now) {
 			continue
 		}
@@ -31,8 +31,11 @@ func DepartedUsers(state access.State) []bus.DepartedUser {
 			index = access.NewSeenIndex(state)
 		}
 
-		d := describeDeparted(state, index, u.User)
-		if record.CountSecrets(d.Left)+len(d.Left.Workloads)+len(d.Left.Issuers)+len(d.Left.UnmarkedUsers) > 0 {
+		seen := credentialsSeenBy(state, index, u.Key)
+		if isEmpty(seen) { // true of most users, and much cheaper to find out than the rest
+			continue
+		}
+		if d := describeDeparted(state, u.User, seen); !isEmpty(d.Left) {
 			departed = append(departed, d)
 		}
 	}
@@ -47,7 +50,7 @@ func Departed(state access.State, k bus.UserKey) (d bus.DepartedUser, ok bool) {
 	if !hasDeparted(u, state.Now) {
 		return d, false
 	}
-	return describeDeparted(state, access.NewSeenIndexFor(state, u.Key), u), true
+	return describeDeparted(state, u, credentialsSeenBy(state, access.NewSeenIndex(state), u.Key)), true
 }
 
 // hasDeparted reports whether u is the newest record of a user who has no access.
@@ -68,10 +71,20 @@ func departureTime(u record.User) *time.Time {
 	}
 }
 
-func describeDeparted(state access.State, index *access.SeenIndex, u record.User) bus.DepartedUser {
+func isEmpty(c bus.Credentials) bool {
+	return record.CountSecrets(c)+len(c.Workloads)+len(c.Issuers)+len(c.UnmarkedUsers) == 0
+}
+
+// credentialsSeenBy returns the working credentials that user k, who has no access, has created or seen.
+func credentialsSeenBy(state access.State, index *access.SeenIndex, k bus.UserKey) bus.Credentials {
+	seen := index.SeenBy(k)
+	seen.Invites = usableInvites(reusableInvitesSeenBy(state, k), state.Now) // the user's other invites ended with their access
+	return seen
+}
+
+func describeDeparted(state access.State, u record.User, seen bus.Credentials) bus.DepartedUser {
 	before := access.UserAccess(state, u)
-	before.Seen = index.SeenBy(u.Key)
-	before.Seen.Invites = usableInvites(reusableInvitesSeenBy(state, u.Key), state.Now) // the user's other invites ended with their access
+	before.Seen = seen
 
 	after := before
 	after.User.Status = bus.Revoked
@@ -135,7 +148,7 @@ func (s *Store) KeepSecrets(ctx context.Context, k bus.UserKey) (Result, error) 
 			return Result{}, err
 		}
 
-		departed := describeDeparted(state, access.NewSeenIndexFor(state, oldUser.Key), oldUser)
+		departed := describeDeparted(state, oldUser, credentialsSeenBy(state, access.NewSeenIndex(state), oldUser.Key))
 		ids := []string{}
 		selectSecrets(departed.Left, func(id string) bool { ids = append(ids, id); return false })
 

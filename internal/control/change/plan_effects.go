@@ -18,7 +18,6 @@ import (
 // they were before the plan. Each does its work once, and only if a change needs it.
 type effectFinder struct {
 	seen        func() *access.SeenIndex
-	seenHooks   func() *access.SeenIndex // has only the hooks, and so doesn't read every user
 	listInvites func() ([]bus.InviteInfo, error)
 }
 
@@ -43,7 +42,7 @@ func (f effectFinder) find(oldState, newState access.State, k bus.UserKey) (bus.
 		before.Seen.Invites = invites
 		before.Seen.UnmarkedUsers = nil // they aren't known to have a secret, and an admin may have added thousands
 	} else if len(effect.Rooms) > 0 {
-		before.Seen.Hooks = slices.DeleteFunc(f.seenHooks().SeenBy(k).Hooks, func(hook bus.HookInfo) bool {
+		before.Seen.Hooks = slices.DeleteFunc(f.seen().HooksSeenBy(k), func(hook bus.HookInfo) bool {
 			return !slices.ContainsFunc(effect.Rooms, func(d bus.MembershipDiff) bool { return d.Room == hook.Room })
 		})
 	}

@@ -34,7 +34,6 @@ func PreviewPlanOn(
 		operator: newScratchStore(state), caller: caller, isReported: map[bus.UserKey]bool{},
 		effects: effectFinder{
 			seen:        sync.OnceValue(func() *access.SeenIndex { return access.NewSeenIndex(state) }),
-			seenHooks:   sync.OnceValue(func() *access.SeenIndex { return access.NewSeenHookIndex(state) }),
 			listInvites: sync.OnceValues(listInvites),
 		},
 	}

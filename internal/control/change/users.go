@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -556,10 +555,10 @@ func checkLastAdmin(state access.State, oldUser, newUser record.User) error {
 	if !isPermanentAdmin(state, oldUser) || isPermanentAdmin(state, newUser) {
 		return nil
 	}
-	if slices.ContainsFunc(state.Users(), func(u access.UserRevision) bool {
-		return u.Key != oldUser.Key && isPermanentAdmin(state, u.User)
-	}) {
-		return nil
+	for u := range access.UsersWith(state, access.IsAdmin) {
+		if u.Key != oldUser.Key && isPermanentAdmin(state, u.User) {
+			return nil
+		}
 	}
 
 	conflict := bus.E(bus.Conflict, "%s is the last active admin without an expiry, and cannot be %s", oldUser.Handle,

@@ -13,6 +13,8 @@ import (
 type appAccountsQuery struct {
 	Account bus.AppAccount   `query:"app_account"`
 	User    apibody.UserName `query:"user" doc:"Only list the accounts that this user can access. Callers other than admins and auditors always get their own accounts."`
+
+	SkipUsage bool `query:"skip_usage" doc:"Don't measure the accounts' usage or list their streams. This is much faster if there are many accounts."`
 }
 
 func (q *appAccountsQuery) target(c *caller) target { return (&loginsQuery{User: q.User}).target(c) }
@@ -25,7 +27,7 @@ func (a *api) listAppAccounts(ctx context.Context, c *caller, in *appAccountsQue
 	if !c.isAdminOrAuditor() {
 		user = c.key.NKey()
 	}
-	list, err := c.admin.AppAccounts(ctx, bus.AppAccountQuery{Account: in.Account, User: user})
+	list, err := c.admin.AppAccounts(ctx, bus.AppAccountQuery{Account: in.Account, User: user, SkipUsage: in.SkipUsage})
 
 	// Add details; err is checked afterwards. account is a copy, but its Shares slice and Leaves pointer are shared
 	// with list, so changes through them take effect.

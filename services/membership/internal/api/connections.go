@@ -8,6 +8,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/internal/control/audit"
+	"unibus.internal/internal/control/change"
 	"unibus.internal/services/membership/internal/api/route"
 	"unibus.internal/services/membership/internal/api/schema"
 )
@@ -51,7 +52,11 @@ func (a *api) listConnections(ctx context.Context, c *caller, in *connectionQuer
 
 	reader := pageReader{key: c.key, scope: fmt.Sprint(c.isAdminOrAuditor(), c.accountsWith(viewer))}
 	return a.connectionPages.read(reader, in, func(q bus.ConnectionQuery) (bus.ConnectionList, error) {
-		list, err := c.admin.Connections(ctx, q)
+		var scope *change.ConnectionScope
+		if !c.isAdminOrAuditor() {
+			scope = &change.ConnectionScope{User: c.key, Accounts: c.accountsWith(viewer)}
+		}
+		list, err := c.admin.ConnectionsCovering(ctx, q, scope)
 		list.IsPartial = c.isListPartial(in.Account)
 		return c.visibleConnections(list), err
 	})

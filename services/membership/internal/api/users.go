@@ -159,11 +159,15 @@ type listUsersQuery struct {
 	Invite schema.InviteID `query:"invite" doc:"Only list the hosts that joined with this reusable invite."`
 	Prefix string          `query:"prefix" doc:"Only list users whose username begins with this text."`
 	Keys   schema.NKeyList `query:"keys" doc:"Only list the users with these public nkeys, and any other keys that have the same usernames after a key rotation. Give up to 100 keys, separated by commas. Can't be combined with prefix."`
+
+	SimilarTo string `query:"similar_to" doc:"Only list users whose username is one typo away from this name: one added, missing or wrong character, or two swapped ones."`
 }
 
 // find returns the page of users that the query selects, and the cursor for the next one.
 func (q *listUsersQuery) find(ctx context.Context, c *caller) ([]bus.UserInfo, string, error) {
-	query := bus.UserQuery{Status: q.Status, Role: q.Role, Prefix: q.Prefix, Invite: string(q.Invite), After: q.After, Limit: q.Limit}
+	query := bus.UserQuery{
+		Status: q.Status, Role: q.Role, Prefix: q.Prefix, Invite: string(q.Invite), SimilarTo: q.SimilarTo, After: q.After, Limit: q.Limit,
+	}
 	if q.Keys == "" {
 		return c.admin.Users(ctx, query)
 	}

@@ -74,7 +74,7 @@ func (c *Checker) collectStream(sink metricSink, r stream.Health) {
 func collectUserCounts(sink metricSink, state access.State) {
 	type labels struct{ role, status string }
 	counts := map[labels]int{}
-	for _, u := range state.Users() {
+	for u := range access.UsersAfter(state, "") {
 		status := string(u.Status)
 		if u.Status == bus.Active && u.ExpiredAt(state.Now) {
 			status = "expired"
@@ -113,7 +113,7 @@ func collectSSOAccounts(sink metricSink, state access.State) {
 
 	count := map[string]int{"current": 0, "lacking": 0, "expired": 0}
 	var lastConfirmed time.Time
-	for _, u := range state.Users() {
+	for u := range access.UsersAfter(state, "") {
 		identity := u.Account // Account is the user's single sign-on identity
 		if identity == nil || !identity.BelongsTo(sso.SSOSettings) || u.Status == bus.Revoked {
 			continue

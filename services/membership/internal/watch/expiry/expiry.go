@@ -77,8 +77,8 @@ func (i Item) NeedsAttentionOf(viewer bus.UserKey) bool {
 // time.
 func All(state access.State, presence Presence, nodes []bus.ClusterNode) []Item {
 	l := lister{state: state, presence: presence}
-	for _, u := range state.Users() {
-		l.addUser(u.User)
+	for u := range access.UsersWithExpiries(state) {
+		l.addUser(u)
 	}
 	l.addHooks()
 	l.addInvites()

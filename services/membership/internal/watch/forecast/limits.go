@@ -85,13 +85,15 @@ func (f *Forecaster) measureLimits(ctx context.Context) (out []bus.Limit) {
 // omits limits below minListedUsageRatio, and returns at most maxListedLimits.
 func (f *Forecaster) roomAndUserLimits() []bus.Limit {
 	state := f.cfg.View.State()
-	high := lists.Filter(append(roomLimits(state), f.userLimits(state)...), func(l bus.Limit) bool {
-		return l.Limit > 0 && float64(l.Used) >= minListedUsageRatio*float64(l.Limit)
-	})
+	high := lists.Filter(append(roomLimits(state), f.userLimits(state)...), func(l bus.Limit) bool { return isWorthListing(l.Used, l.Limit) })
 	slices.SortFunc(high, func(a, b bus.Limit) int {
 		return cmp.Compare(float64(b.Used)/float64(b.Limit), float64(a.Used)/float64(a.Limit))
 	})
 	return high[:min(len(high), maxListedLimits)]
+}
+
+func isWorthListing(used, limit int64) bool {
+	return limit > 0 && float64(used) >= minListedUsageRatio*float64(limit)
 }
 
 // roomLimits returns how full each room's list of deleted messages is.
@@ -110,7 +112,8 @@ func roomLimits(state access.State) (out []bus.Limit) {
 	return out
 }
 
-// userLimits returns how close each active user is to their quota, and to the most rooms that they may be in.
+// userLimits returns how close each active user is to their quota, and to the most rooms that they may be in. It
+// skips limits that are hardly used, because describing those of all users would take most of the time.
 func (f *Forecaster) userLimits(state access.State) (out []bus.Limit) {
 	// Count the rooms that each user has created, and the space that is charged to each user's quota (the room's
 	// payer). Users can rotate their keys, so both maps are keyed by the newest one.
@@ -125,11 +128,11 @@ func (f *Forecaster) userLimits(state access.State) (out []bus.Limit) {
 		}
 	}
 
-	for _, u := range state.Users() {
+	for u := range access.UsersAfter(state, "") {
 		if !u.Kind().MayJoinRooms() || !u.ActiveAt(state.Now) {
 			continue
 		}
-		if userAccess, err := state.Access(u.Key); err == nil && userAccess != nil {
+		if userAccess, _ := state.Access(u.Key); userAccess != nil && isWorthListing(int64(len(userAccess.Rooms)), record.MaxRoomsPerUser) {
 			out = append(out, bus.Limit{
 				Name: limitMember + " " + u.Key.NKey(), What: fmt.Sprintf("the rooms in which %s may be", u.Handle),
 				Used: int64(len(userAccess.Rooms)), Limit: record.MaxRoomsPerUser,
@@ -137,7 +140,8 @@ func (f *Forecaster) userLimits(state access.State) (out []bus.Limit) {
 			})
 		}
 
-		if u.Role == bus.Admin { // admins have no quota
+		usesQuota := roomsCreated[u.Key] > 0 || bytesReserved[u.Key] > 0
+		if u.Role == bus.Admin || !usesQuota { // admins have no quota
 			continue
 		}
 		limits := f.cfg.MemberLimits.Times(u.Budget) // Budget is the user's multiple of the default quota; 0 means 1
