@@ -52,7 +52,7 @@ func completeNames(ctx context.Context, a *cmdutil.App, command, placeholder, pa
 		return consumerNames(ctx, a, room)
 	case placeholder == "ACCOUNT":
 		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) {
-			list, err := b.AppAccounts(ctx, bus.AppAccountQuery{})
+			list, err := b.AppAccounts(ctx, bus.AppAccountQuery{SkipUsage: true})
 			return collectNames(list.Accounts, func(x bus.AppAccountInfo) (bus.AppAccount, bool) { return x.Name, true }), err
 		}
 	case placeholder == "ISSUER" && verb != "add":

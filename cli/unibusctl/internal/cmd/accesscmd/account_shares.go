@@ -29,6 +29,7 @@ func readSharesOf(ctx context.Context, a *cmdutil.App, user string, grants []bus
 // readShares returns the shares from and to the accounts that match q. The shares are only additional information, so a
 // failure is just a warning.
 func readShares(ctx context.Context, a *cmdutil.App, q bus.AppAccountQuery) []bus.AppShareInfo {
+	q.SkipUsage = true
 	var list bus.AppAccountList
 	err := a.WithBackend(ctx, cmdutil.AccountsTimeout, func(ctx context.Context, b cmdutil.Backend) (err error) {
 		list, err = b.AppAccounts(ctx, q)

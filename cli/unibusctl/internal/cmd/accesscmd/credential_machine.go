@@ -241,7 +241,7 @@ func (m *machineAccess) checkAccounts(ctx context.Context, b cmdutil.Backend) er
 		return nil
 	}
 
-	list, err := b.AppAccounts(ctx, bus.AppAccountQuery{})
+	list, err := b.AppAccounts(ctx, bus.AppAccountQuery{SkipUsage: true})
 	if err != nil {
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 	"unicode"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/typo"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/internal/wording"
 )
@@ -59,7 +60,7 @@ func listNamesToCompare(
 	if _, err := b.User(ctx, string(name)); bus.CodeOf(err) != bus.NotFound {
 		return nil, nil
 	}
-	users, err := b.AllUsers(ctx, bus.UserQuery{})
+	users, err := b.AllUsers(ctx, bus.UserQuery{SimilarTo: string(name)})
 	for _, u := range users {
 		if u.Status != bus.Revoked {
 			names = append(names, u.Handle)
@@ -72,21 +73,7 @@ func listNamesToCompare(
 // worker2, which are similar on purpose.
 func isLikelyTypo(name, existing string) bool {
 	withoutDigits := func(s string) string { return strings.Join(strings.FieldsFunc(s, unicode.IsDigit), "") }
-	return isOneTypoApart(name, existing) && withoutDigits(name) != withoutDigits(existing)
-}
-
-// isOneTypoApart reports whether a and b differ by one added, missing or wrong character, or by two swapped neighbours.
-func isOneTypoApart(a, b string) bool {
-	// Skip the common prefix, so that the strings start at their first difference.
-	for a != "" && b != "" && a[0] == b[0] {
-		a, b = a[1:], b[1:]
-	}
-	if a == "" || b == "" {
-		return len(a)+len(b) == 1
-	}
-
-	isSwap := len(a) > 1 && a[1:2]+a[:1]+a[2:] == b
-	return isSwap || a[1:] == b || a == b[1:] || a[1:] == b[1:]
+	return typo.IsOneApart(name, existing) && withoutDigits(name) != withoutDigits(existing)
 }
 
 // tokenRevokeQuestion returns the confirmation prompt for "token revoke". If a person will be asked, it looks up the

@@ -37,7 +37,7 @@ func shareListCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl share list",
 		Action: func(c *cli.Context) error {
 			return a.WithBackend(c.Context, cmdutil.AccountsTimeout, func(ctx context.Context, b cmdutil.Backend) error {
-				list, err := b.AppAccounts(ctx, bus.AppAccountQuery{})
+				list, err := b.AppAccounts(ctx, bus.AppAccountQuery{SkipUsage: true})
 				if err != nil {
 					return err
 				}

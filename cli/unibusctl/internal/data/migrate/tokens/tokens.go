@@ -25,9 +25,9 @@ const tokenName = "migrate"
 
 // Cluster is what Issue needs of a cluster.
 type Cluster interface {
-	AllUsers(ctx context.Context, q bus.UserQuery) ([]bus.UserInfo, error)
+	UsersByKey(ctx context.Context, keys []bus.UserKey) ([]bus.UserInfo, error)
 	Grants(ctx context.Context, q bus.GrantQuery) ([]bus.GrantInfo, error)
-	LoginTokens(ctx context.Context, user string) ([]bus.LoginTokenInfo, error)
+	FindLoginTokens(ctx context.Context, q bus.LoginTokenQuery) ([]bus.LoginTokenInfo, error)
 	CreateLoginToken(ctx context.Context, user string, n bus.NewLoginToken) (bus.LoginTokenCreated, error)
 	RevokeLoginToken(ctx context.Context, id string) (bus.Change, error)
 }
@@ -54,17 +54,25 @@ type Login struct {
 
 type issuer struct {
 	Options
-	cluster Cluster
-	users   []bus.UserInfo
-	grants  []bus.GrantInfo
-	tokens  []bus.LoginTokenInfo
+	cluster   Cluster
+	users     map[bus.Handle][]bus.UserInfo // a username has several records after a key rotation
+	isGranted map[userInAccount]bool
+	tokens    map[userInAccount][]bus.LoginTokenInfo
+}
+
+type userInAccount struct {
+	user    bus.Handle
+	account bus.AppAccount
 }
 
 // Issue returns the logins of the machine users in f, and creates the tokens that are missing. It never replaces a file
 // or revokes a token from an earlier run, because an application may be using it.
 func Issue(ctx context.Context, cluster Cluster, f accessfile.File, o Options) ([]Login, error) {
-	i := &issuer{Options: o, cluster: cluster}
-	if err := i.readState(ctx); err != nil {
+	i := &issuer{
+		Options: o, cluster: cluster, users: map[bus.Handle][]bus.UserInfo{},
+		isGranted: map[userInAccount]bool{}, tokens: map[userInAccount][]bus.LoginTokenInfo{},
+	}
+	if err := i.readState(ctx, f); err != nil {
 		return nil, err
 	}
 
@@ -87,18 +95,43 @@ func Issue(ctx context.Context, cluster Cluster, f accessfile.File, o Options) (
 	return logins, nil
 }
 
-// readState fetches all of the cluster's users, grants and login tokens.
-func (i *issuer) readState(ctx context.Context) (err error) {
+// readState fetches the grants and login tokens of the accounts in f, and the users whom both f and those grants list.
+func (i *issuer) readState(ctx context.Context, f accessfile.File) error {
 	ctx, cancel := context.WithTimeout(ctx, i.Timeout)
 	defer cancel()
 
-	if i.users, err = i.cluster.AllUsers(ctx, bus.UserQuery{}); err != nil {
-		return err
+	var keys []bus.UserKey
+	for account, entry := range f.Accounts {
+		grants, err := i.cluster.Grants(ctx, bus.GrantQuery{Account: account})
+		if err != nil {
+			return err
+		}
+		for _, g := range grants {
+			if _, isInFile := entry.Users[g.Handle]; !isInFile {
+				continue
+			}
+			key, err := bus.ParseUserKey(g.NKey)
+			if err != nil {
+				return err
+			}
+			keys = append(keys, key)
+			i.isGranted[userInAccount{g.Handle, account}] = true
+		}
+
+		tokens, err := i.cluster.FindLoginTokens(ctx, bus.LoginTokenQuery{Account: account})
+		if err != nil {
+			return err
+		}
+		for _, t := range tokens {
+			holder := userInAccount{t.Handle, account}
+			i.tokens[holder] = append(i.tokens[holder], t)
+		}
 	}
-	if i.grants, err = i.cluster.Grants(ctx, bus.GrantQuery{}); err != nil {
-		return err
+
+	users, err := i.cluster.UsersByKey(ctx, keys)
+	for _, u := range users {
+		i.users[u.Handle] = append(i.users[u.Handle], u)
 	}
-	i.tokens, err = i.cluster.LoginTokens(ctx, "") // of all users
 	return err
 }
 
@@ -155,8 +188,8 @@ func fileName(f accessfile.File, l Login) string {
 // that user's grant must exist in the cluster. An unrelated user who happens to have the same username doesn't count,
 // and so can't get the token.
 func (i *issuer) checkApplied(file accessfile.File, login Login) error {
-	exists := slices.ContainsFunc(i.users, func(u bus.UserInfo) bool {
-		isActiveMachine := u.Handle == login.Handle && u.Status != bus.Revoked && u.Machine
+	exists := slices.ContainsFunc(i.users[login.Handle], func(u bus.UserInfo) bool {
+		isActiveMachine := u.Status != bus.Revoked && u.Machine
 
 		// A login that brings its own nkey gets no token, so its key isn't checked. Any other user must have a key that
 		// unibus generated. Such a key shows which migrated installation it was made for, and IsNamesake is true if
@@ -164,7 +197,7 @@ func (i *issuer) checkApplied(file accessfile.File, login Login) error {
 		return isActiveMachine && (login.NKey != "" || accessfile.IsGeneratedKey(u.SignPub)) && !file.IsNamesake(u)
 	})
 
-	if !exists || !slices.ContainsFunc(i.grants, func(g bus.GrantInfo) bool { return g.Handle == login.Handle && g.Account == login.Account }) {
+	if !exists || !i.isGranted[userInAccount{login.Handle, login.Account}] {
 		return bus.E(bus.Conflict, "no token was created: the access file has not been fully applied. Its machine user %s, "+
 			"or that user's grant for account %s, doesn't exist in the cluster yet", login.Handle, login.Account).
 			WithHint("unibusctl apply FILE --yes")
@@ -179,18 +212,14 @@ func (i *issuer) checkApplied(file accessfile.File, login Login) error {
 //   - The file holds a valid token for login: that token is kept.
 //   - The file holds anything else: findToken returns an error.
 func (i *issuer) findToken(login *Login, path string) error {
-	// Of all the cluster's tokens (i.tokens), select this login's valid ones. Ended is empty for a valid token, and
-	// otherwise says why it is no longer valid.
-	validTokens := slices.DeleteFunc(slices.Clone(i.tokens), func(t bus.LoginTokenInfo) bool {
-		return t.Handle != login.Handle || t.Account != login.Account || t.Ended != ""
-	})
+	// Ended is empty for a valid token, and otherwise says why it is no longer valid.
+	tokens := i.tokens[userInAccount{login.Handle, login.Account}]
+	validTokens := slices.DeleteFunc(slices.Clone(tokens), func(t bus.LoginTokenInfo) bool { return t.Ended != "" })
 
 	// Look for the file's token among all of the login's tokens, valid or not. The switch below handles readErr.
 	text, readErr := userfile.ReadText(path)
 	fileTokenID, _ := bus.LoginTokenID(strings.TrimSpace(string(text))) // empty if the file is missing or has no token
-	fileTokenIndex := slices.IndexFunc(i.tokens, func(t bus.LoginTokenInfo) bool {
-		return t.ID == fileTokenID && t.Handle == login.Handle && t.Account == login.Account
-	})
+	fileTokenIndex := slices.IndexFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.ID == fileTokenID })
 
 	// The tokens that this command creates are all named tokenName, which identifies one from an earlier run.
 	switch earlierValidIndex := slices.IndexFunc(validTokens, func(t bus.LoginTokenInfo) bool { return t.Name == tokenName }); {
@@ -202,13 +231,13 @@ func (i *issuer) findToken(login *Login, path string) error {
 		login.IsNew = true
 	case readErr != nil:
 		return bus.E(bus.Invalid, "no token was created: %w", readErr)
-	case fileTokenIndex >= 0 && i.tokens[fileTokenIndex].Ended == "": // the file's token is still valid
+	case fileTokenIndex >= 0 && tokens[fileTokenIndex].Ended == "": // the file's token is still valid
 		login.File = path
 		login.TokenID = fileTokenID
-		login.ExpiresAt = i.tokens[fileTokenIndex].ExpiresAt
+		login.ExpiresAt = tokens[fileTokenIndex].ExpiresAt
 	case fileTokenIndex >= 0: // the file's token has ended
 		return bus.E(bus.Conflict, "no token was created: file %s already exists, and contains a token that is no longer valid (%s)",
-			path, i.tokens[fileTokenIndex].Ended).
+			path, tokens[fileTokenIndex].Ended).
 			WithHint("for a new token, remove the file, or choose another --out")
 	default:
 		return bus.E(bus.Conflict, "no token was created: file %s exists, but has no valid token for user %s in this cluster", path, login.Handle).
