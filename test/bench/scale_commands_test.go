@@ -3,141 +3,261 @@ package bench
 import (
 	"bytes"
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
+	"io"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"reflect"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"unibus.internal/internal/control/record"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/team"
 )
 
-// This file has the commands of BenchmarkScale. In a command line, {n} stands for the round, {key} for a new public key,
-// {token} for a token of shop that differs by round, and <TAB> for a request to complete the word before it. "> FILE"
-// saves the output.
+// This file runs the rows of BenchmarkScale, apart from those of the web UI.
 
-var adminCommands = []string{
-	"version", "whoami", "cluster status",
-	"user list", "--direct user list", "user show " + shopUser, "user secrets",
-	"token list", "token list --account shop", "token list --user " + shopUser,
-	"workload list", "issuer list", "invite list", "share list", "account list", "account show shop",
-	"acl explain " + shopUser, "acl can-i " + shopUser + " read s0.x --account shop", "acl who-can read s0.x --account shop",
-	"conn list", "conn problems", "stream list", "stream list shop", "stream show shop/S0", "consumer list",
-	"room list", "room show ops", "room members ops", "room pub ops hello", "room history ops", "hook list", "queue list ops",
-	"user show u0001<TAB>", "account show s<TAB>", "token revoke ab<TAB>",
-	"audit list", "audit list --limit 20", "audit list --user " + shopUser, "audit list --account shop", "audit verify",
-	"access export > all.yaml", "apply all.yaml --yes",
-	"backup key --out {n}.key", "--direct backup create --out {n}.backup --recipients-file {n}.key.pub",
-
-	"user add cli-{n} {key}", "account grant shop cli-{n}", "account revoke shop cli-{n} --yes",
-	"user suspend cli-{n} --yes", "user resume cli-{n}", "user revoke cli-{n} --dry-run", "user revoke cli-{n} --yes",
-	"invite create invited-{n}", "token create service-{n} --account shop", "token revoke {token} --yes",
+// rowKinds has the function for each first word of a row. It gets the other words, and returns the row's result.
+var rowKinds = map[string]func(a *attempt, ctx context.Context, args []string) ([]byte, error){
+	"unibusctl": (*attempt).runCommand,
+	"sdk":       (*attempt).callSDK,
+	"http":      (*attempt).sendUnsigned,
+	"page":      (*attempt).openPage,
+	"idle":      (*attempt).stayOnPage,
+	"action":    (*attempt).postAction,
+	"text": func(_ *attempt, _ context.Context, args []string) ([]byte, error) {
+		return []byte(strings.Join(args, " ") + "\n"), nil
+	},
 }
 
-var ownerCommands = []string{
-	"account list", "account show shop", "token list --account shop", "workload list --account shop", "invite list --account shop",
-	"conn list --account shop", "conn problems --account shop", "user show " + shopUser + " --account shop",
-	"audit list --account shop", "access export --account shop > shop.yaml", "apply shop.yaml --account shop --yes",
-	"token create shop-service-{n} --account shop",
+// attempt is one run of a row on one cluster.
+type attempt struct {
+	*scaleWorld
+	scaleRow
+	round int // from 1
+	cost  cost
 }
 
-// manualCommand matches the heading of a command in the man page.
-var manualCommand = regexp.MustCompile(`(?m)^\.SS "?unibusctl ((?:[a-z][a-z-]* ?)+)`)
-
-// knownCommands returns the commands in the output of "unibusctl manual".
-func knownCommands(w *scaleWorld) []string {
-	var names []string
-	for _, match := range manualCommand.FindAllStringSubmatch(strings.ReplaceAll(w.CLI("manual").Stdout, `\-`, "-"), -1) {
-		names = append(names, strings.TrimSpace(match[1]))
+func (a *attempt) run(ctx context.Context) cost {
+	if err := a.runAndSave(ctx); err != nil {
+		return cost{err: err}
 	}
-	if len(names) == 0 {
-		w.T.Fatal("the man page has no commands")
-	}
-	return withKind("command", names)
+	return a.cost
 }
 
-// commandOperations returns the command lines as operations. known has the result of knownCommands.
-func commandOperations(known []string) (ops []operation) {
-	for _, line := range adminCommands {
-		ops = append(ops, operation{
-			label: line, covers: commandOf(line, known),
-			run: func(ctx context.Context, w *scaleWorld, n int) (processUsage, error) {
-				return w.runLine(ctx, nil, line, n)
-			},
-		})
+func (a *attempt) runAndSave(ctx context.Context) error {
+	if err := os.MkdirAll(a.workDir(), 0o700); err != nil {
+		return err
 	}
-	for _, line := range ownerCommands {
-		ops = append(ops, operation{
-			label: "owner: " + line, covers: commandOf(line, known), isNew: true,
-			run: func(ctx context.Context, w *scaleWorld, n int) (processUsage, error) {
-				return w.runLine(ctx, w.ownerEnv(), line, n)
-			},
-		})
+	var args []string
+	for _, word := range a.words[1:] {
+		args = append(args, os.Expand(word, a.valueOf))
 	}
-	return ops
+
+	result, err := rowKinds[a.words[0]](a, ctx, args)
+	if err != nil || a.outFile == "" {
+		return err
+	}
+	return os.WriteFile(filepath.Join(a.workDir(), a.outFile), result, 0o600)
 }
 
-// commandOf returns the entry in known that line runs, or "" if it runs none.
-func commandOf(line string, known []string) string {
-	entry := "command " + strings.TrimPrefix(line, "--direct ") + " "
-	i := slices.IndexFunc(known, func(command string) bool { return strings.HasPrefix(entry, command+" ") })
-	if i < 0 || strings.HasSuffix(line, "<TAB>") {
-		return ""
+// workDir returns the directory with the files of this round.
+func (a *attempt) workDir() string { return filepath.Join(a.dir, strconv.Itoa(a.round)) }
+
+// valueOf returns the value of a variable in a row. It is the name itself if that is unknown, which makes the row fail.
+func (a *attempt) valueOf(name string) string {
+	switch name {
+	case "n":
+		return strconv.Itoa(a.round)
+	case "key":
+		return record.RandomPublicKey().NKey()
 	}
-	return known[i]
+	if value, ok := a.variables[name]; ok {
+		return value
+	}
+
+	file, field, _ := strings.Cut(name, ".")
+	saved, _ := os.ReadFile(filepath.Join(a.workDir(), file))
+	if match := regexp.MustCompile(`"` + field + `": ?"?([^",}\s]+)`).FindSubmatch(saved); match != nil {
+		return string(match[1])
+	}
+	return name
 }
 
-func (w *scaleWorld) ownerEnv() map[string]string {
-	return map[string]string{"UNIBUS_IDENTITY": w.ownerSeed}
-}
-
-// runLine runs a command line for the n-th time, with extra environment variables.
-func (w *scaleWorld) runLine(ctx context.Context, env map[string]string, line string, n int) (processUsage, error) {
-	line, outFile, isSaved := strings.Cut(line, " > ")
-	args := strings.Fields(strings.NewReplacer(
-		"{n}", fmt.Sprint(n), "{key}", record.RandomPublicKey().NKey(), "{token}", w.shopTokenIDs[shopUsers/2+n],
-		"<TAB>", " --generate-bash-completion",
-	).Replace(line))
-
-	// A long timeout shows what a slow command costs, instead of failing it.
-	cmd := w.CLICommand(env, slices.Concat([]string{"--timeout", operationTimeout.String()}, args)...)
-	var stdout, stderr bytes.Buffer
-	cmd.Dir, cmd.Stdout, cmd.Stderr = w.dir, &stdout, &stderr
-	if err := cmd.Start(); err != nil {
-		return processUsage{}, err
-	}
-	defer context.AfterFunc(ctx, func() { _ = cmd.Process.Kill() })()
-	peakMiB, err := waitAndWatchMemory(cmd)
-	if err != nil {
-		return processUsage{}, fmt.Errorf("%w: %s", err, &stderr)
-	}
-
-	usage := processUsage{cpu: (cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()).Seconds() * 1000, peakMiB: peakMiB}
-	if isSaved {
-		return usage, os.WriteFile(filepath.Join(w.dir, outFile), stdout.Bytes(), 0o600)
-	}
-	return usage, nil
-}
-
-// waitAndWatchMemory waits for a started command, and returns the most memory that it was seen to use. The figure that
-// the kernel reports at its exit would include the memory of this process, from which it was forked.
-func waitAndWatchMemory(cmd *exec.Cmd) (peakMiB float64, err error) {
-	pid := cmd.Process.Pid
-	exited := make(chan error, 1)
-	go func() { exited <- cmd.Wait() }()
-	ticker := time.NewTicker(10 * time.Millisecond)
-	defer ticker.Stop()
-	for {
-		select {
-		case err := <-exited:
-			return peakMiB, err
-		case <-ticker.C:
-			kib, _ := cluster.ProcessMemoryKiB(pid, "VmHWM") // fails once the process has ended
-			peakMiB = max(peakMiB, float64(kib)/1024)
+// actor returns the user who runs the row.
+func (a *attempt) actor() *scaleActor {
+	for _, tag := range a.tags {
+		if actor := a.actors[tag]; actor != nil {
+			return actor
 		}
 	}
+	return a.actors["admin"]
+}
+
+// command returns an unstarted unibusctl command of the row's actor.
+func (a *attempt) command(ctx context.Context, args ...string) *exec.Cmd {
+	var cmd *exec.Cmd
+	switch {
+	case a.has("local"):
+		cmd = a.localCommand(ctx, args...)
+	case a.has("guest"):
+		home := filepath.Join(a.workDir(), "guest")
+		cmd = a.CLICommand(map[string]string{"UNIBUS_IDENTITY": "", "HOME": home, "XDG_CONFIG_HOME": home}, args...)
+	default:
+		cmd = a.CLICommand(map[string]string{"UNIBUS_IDENTITY": a.actor().seedFile}, args...)
+	}
+	if a.isOlder {
+		cmd.Env = append(cmd.Env, "UNIBUS_TIMEOUT="+rowTimeout.String()) // to learn what it costs, instead of seeing it fail
+	}
+	cmd.Dir = a.workDir()
+	return cmd
+}
+
+func (a *attempt) runCommand(ctx context.Context, args []string) ([]byte, error) {
+	if partial, isCompletion := strings.CutSuffix(args[len(args)-1], "<TAB>"); isCompletion {
+		args = append(args[:len(args)-1], partial, "--generate-bash-completion")
+	}
+	cmd := a.command(ctx, args...)
+	var stdout, stderr bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &stdout, &stderr
+
+	err := a.timed(ctx, func() error { return a.runAndWatch(ctx, cmd) })
+	if err != nil {
+		return nil, fmt.Errorf("%w: %.2000s%.2000s", err, &stderr, &stdout)
+	}
+	if slices.Contains(args, "--generate-bash-completion") && stdout.Len() == 0 {
+		return nil, errors.New("it completed nothing") // as when it runs out of time
+	}
+	return stdout.Bytes(), nil
+}
+
+// runAndWatch runs cmd, and stores its CPU time and the most memory that it was seen to use. The figure that the kernel
+// reports at its exit would include the memory of this process, from which it was forked.
+func (a *attempt) runAndWatch(ctx context.Context, cmd *exec.Cmd) error {
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	defer context.AfterFunc(ctx, func() { _ = cmd.Process.Kill() })()
+	exited := make(chan error, 1)
+	go func() { exited <- cmd.Wait() }()
+
+	for ticks := time.Tick(5 * time.Millisecond); ; {
+		select {
+		case <-ticks:
+			kib, _ := cluster.ProcessMemoryKiB(cmd.Process.Pid, "VmHWM") // fails once the process has ended
+			a.cost.peakMiB = max(a.cost.peakMiB, float64(kib)/1024)
+		case err := <-exited:
+			a.cost.ownCPU = (cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()).Seconds() * 1000
+			if cmd.ProcessState.ExitCode() == a.exitCode {
+				return nil
+			}
+			return err
+		}
+	}
+}
+
+// callSDK calls the method of client.Client that args begins with, and returns its first result as JSON. It uses this
+// build's SDK with olderRelease too.
+func (a *attempt) callSDK(ctx context.Context, args []string) ([]byte, error) {
+	client := a.actor().client
+	if a.has("guest") {
+		client = a.SDK(a.T, team.NewPerson(a.T, "guest"))
+	}
+	method := reflect.ValueOf(client).MethodByName(args[0])
+	in, err := parseArguments(ctx, method.Type(), args[1:])
+	if err != nil {
+		return nil, err
+	}
+
+	var out []reflect.Value
+	err = a.timed(ctx, func() error {
+		out = method.Call(in)
+		err, _ := reflect.TypeAssert[error](out[len(out)-1])
+		return err
+	})
+	if err != nil || a.outFile == "" {
+		return nil, err
+	}
+	return json.Marshal(out[0].Interface())
+}
+
+// parseArguments returns ctx and the values of words as arguments for a method. Missing ones get their zero value.
+func parseArguments(ctx context.Context, method reflect.Type, words []string) ([]reflect.Value, error) {
+	count := method.NumIn()
+	if method.IsVariadic() {
+		count--
+	}
+
+	in := []reflect.Value{reflect.ValueOf(ctx)}
+	for i := 1; i < count; i++ {
+		value := reflect.New(method.In(i))
+		switch pointer := value.Interface().(type) {
+		case *io.Writer:
+			*pointer = io.Discard
+		case *io.ReadSeeker:
+			*pointer = strings.NewReader(words[i-1])
+		default:
+			if i > len(words) {
+				break
+			}
+			if err := parseWord(words[i-1], pointer); err != nil {
+				return nil, fmt.Errorf("argument %s: %w", words[i-1], err)
+			}
+		}
+		in = append(in, value.Elem())
+	}
+	return in, nil
+}
+
+// parseWord decodes word as JSON, or as a string if it isn't valid JSON.
+func parseWord(word string, into any) error {
+	if !json.Valid([]byte(word)) || reflect.TypeOf(into).Elem().Kind() == reflect.String {
+		word = strconv.Quote(strings.Trim(word, `"`))
+	}
+	decoder := json.NewDecoder(strings.NewReader(word))
+	decoder.DisallowUnknownFields()
+	return decoder.Decode(into)
+}
+
+// sendUnsigned sends a request without a signature. args are the method, the URL, and optionally a bearer token.
+func (a *attempt) sendUnsigned(ctx context.Context, args []string) (body []byte, err error) {
+	client, err := a.Client()
+	if err != nil {
+		return nil, err
+	}
+	defer client.CloseIdleConnections()
+
+	var content io.Reader
+	if args[0] == http.MethodPost {
+		content = strings.NewReader("hello")
+	}
+	request, err := http.NewRequestWithContext(ctx, args[0], args[1], content)
+	if err != nil {
+		return nil, err
+	}
+	if len(args) > 2 {
+		request.Header.Set("Authorization", "Bearer "+args[2])
+	}
+
+	err = a.timed(ctx, func() error {
+		response, err := client.Do(request)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = response.Body.Close() }()
+		body, err = io.ReadAll(response.Body)
+		if response.StatusCode >= http.StatusMultipleChoices {
+			return fmt.Errorf("%s: %s", response.Status, body)
+		}
+		return err
+	})
+	return body, err
 }

@@ -2,6 +2,7 @@ package bench
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -9,97 +10,51 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"os"
-	"path/filepath"
-	"regexp"
+	"slices"
 	"strings"
-	"testing"
 	"time"
 
 	"unibus.internal/test/cluster"
-	"unibus.internal/test/team"
 )
 
-// This file has the web UI's requests of BenchmarkScale. It asks for the data as a browser does, but draws nothing.
+// This file runs the web UI's rows of BenchmarkScale. It asks for the data as a browser does, but draws nothing.
 
-// idleTime is how long an operation stays on a page.
-const idleTime = 10 * time.Second
+// idleTime is how long an idle row stays on a page.
+const idleTime = 12 * time.Second
 
-// uiSections lists pages, each with a section that it waits for.
-var uiSections = []struct{ page, section string }{
-	{"cluster", "cluster"},
-	{"cluster", "on"},
-	{"cluster", "account-attention"},
-	{"people", "people"},
-	{"people/" + shopUser, "person"},
-	{"people/" + shopUser, "diagnosis"},
-	{"accounts", "accounts"},
-	{"accounts/shop", "account"},
-	{"accounts/shop", "account-figures"},
-	{"accounts/shop/S0", "stream"},
-	{"connections", "connections"},
-	{"fleets", "fleets"},
-	{"happened", "happened"},
-	{"rooms/ops", "room"},
+// openPage times a page until some of its sections have arrived. args are the page's route and those sections.
+func (a *attempt) openPage(ctx context.Context, args []string) ([]byte, error) {
+	return nil, a.withWebUI(ctx, func(ctx context.Context, u *webUI) error {
+		return a.timedInUI(ctx, u, func() error { return errorOf(u.loadPage(ctx, args[0], args[1:])) })
+	})
 }
 
-var uiActions = []struct{ name, body string }{
-	{"names", `{}`},
-	{"who-can", `{"account":"shop","question":{"verb":"read","subject":"s0.x"}}`},
-}
-
-// knownUIRequests returns the sections of pages and the actions that the UI's source names.
-func knownUIRequests(t testing.TB) (entries []string) {
-	patterns := map[string]*regexp.Regexp{
-		"section": regexp.MustCompile(`\bst\.poll\w*\("([a-z-]+)"`),
-		"action":  regexp.MustCompile(`(?m)^\t"([a-z-]+)": +\w+\(\w+\),`),
-	}
-	files, err := filepath.Glob("../../cli/unibusctl/internal/ui/*.go")
-	team.NoError(t, err)
-	for _, file := range files {
-		source, err := os.ReadFile(file)
-		team.NoError(t, err)
-		for kind, pattern := range patterns {
-			for _, match := range pattern.FindAllSubmatch(source, -1) {
-				entries = append(entries, kind+" "+string(match[1]))
-			}
+// stayOnPage opens a page like openPage, and then times idleTime on it.
+func (a *attempt) stayOnPage(ctx context.Context, args []string) ([]byte, error) {
+	return nil, a.withWebUI(ctx, func(ctx context.Context, u *webUI) error {
+		events, err := u.loadPage(ctx, args[0], args[1:])
+		if err != nil {
+			return err
 		}
-	}
-	return entries
+		ended := make(chan error, 1)
+		go func() { ended <- errorOf(io.Copy(io.Discard, events)) }()
+
+		return a.timedInUI(ctx, u, func() error {
+			select {
+			case err := <-ended:
+				return fmt.Errorf("the page's events ended early: %w", cmp.Or(err, io.EOF))
+			case <-time.After(idleTime):
+				return nil
+			}
+		})
+	})
 }
 
-func uiOperations() (ops []operation) {
-	for _, s := range uiSections {
-		ops = append(ops, uiOperation(fmt.Sprintf("section %s of page %s", s.section, s.page), "section "+s.section, func(ctx context.Context, u *webUI) error {
-			return u.readPage(ctx, s.page, s.section)
-		}))
-	}
-	for _, a := range uiActions {
-		ops = append(ops, uiOperation("action "+a.name, "action "+a.name, func(ctx context.Context, u *webUI) error {
-			return u.post(ctx, "/do/"+a.name, a.body, new(any))
-		}))
-	}
-	for _, page := range []string{"people", "accounts/shop", "happened"} {
-		ops = append(ops, uiOperation(fmt.Sprintf("%s on page %s", idleTime, page), "", func(ctx context.Context, u *webUI) error {
-			return u.stay(ctx, page)
-		}))
-	}
-	return ops
-}
-
-func ownerUIOperation() operation {
-	return operation{
-		label: "owner: ui: section account of page accounts/shop", isNew: true,
-		run: func(ctx context.Context, w *scaleWorld, _ int) (processUsage, error) {
-			return w.ownerUI.measure(func() error { return w.ownerUI.readPage(ctx, "accounts/shop", "account") })
-		},
-	}
-}
-
-func uiOperation(label, covers string, request func(context.Context, *webUI) error) operation {
-	return operation{label: "ui: " + label, covers: covers, run: func(ctx context.Context, w *scaleWorld, _ int) (processUsage, error) {
-		return w.adminUI.measure(func() error { return request(ctx, w.adminUI) })
-	}}
+// postAction times what a button or form sends. args are the action's name and its JSON body.
+func (a *attempt) postAction(ctx context.Context, args []string) ([]byte, error) {
+	return nil, a.withWebUI(ctx, func(ctx context.Context, u *webUI) error {
+		return a.timedInUI(ctx, u, func() error { return u.post(ctx, "/do/"+args[0], args[1], new(any)) })
+	})
 }
 
 // webUI is a running "unibusctl ui" with a session.
@@ -108,41 +63,71 @@ type webUI struct {
 	origin, session string
 }
 
-// startWebUI starts the web UI with extra environment variables, until the test ends.
-func (w *scaleWorld) startWebUI(env map[string]string) *webUI {
-	cmd := w.CLICommand(env, "ui", "--no-open")
+// withWebUI calls use with a new web UI of the row's actor, which therefore has nothing cached. The context that use gets
+// ends when it returns.
+func (a *attempt) withWebUI(ctx context.Context, use func(context.Context, *webUI) error) error {
+	cmd := a.command(ctx, "ui", "--no-open")
+	var stderr bytes.Buffer
+	cmd.Stderr = &stderr
 	stdout, err := cmd.StdoutPipe()
-	team.NoError(w.T, err)
-	team.NoError(w.T, cmd.Start())
-	w.T.Cleanup(func() { _ = cmd.Wait() }) // the end of the test's context stops it
+	if err != nil {
+		return err
+	}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	context.AfterFunc(ctx, func() { _ = cmd.Process.Kill() })
 
-	line, err := bufio.NewReader(stdout).ReadString('\n')
-	team.NoError(w.T, err)
-	link, err := url.Parse(strings.TrimSpace(line))
-	team.NoError(w.T, err)
-
-	u := &webUI{pid: cmd.Process.Pid, origin: "http://127.0.0.1:" + link.Port()}
-	var login struct{ Session string }
-	team.NoError(w.T, u.post(w.T.Context(), "/enter", fmt.Sprintf(`{"secret":%q}`, link.Fragment), &login))
-	u.session = login.Session
-	return u
+	u, err := enterWebUI(ctx, cmd.Process.Pid, stdout)
+	if err == nil {
+		err = use(ctx, u)
+	}
+	cancel()
+	_ = cmd.Wait() // it was killed
+	if err != nil {
+		return fmt.Errorf("%w: %s", err, &stderr)
+	}
+	return nil
 }
 
-// measure returns what the UI's process has used during request.
-func (u *webUI) measure(request func() error) (processUsage, error) {
-	before, err := processCPU(u.pid)
+// enterWebUI starts a session with the link that a web UI prints.
+func enterWebUI(ctx context.Context, pid int, stdout io.Reader) (*webUI, error) {
+	line, err := bufio.NewReader(stdout).ReadString('\n')
 	if err != nil {
-		return processUsage{}, err
+		return nil, err
 	}
-	if err := request(); err != nil {
-		return processUsage{}, err
-	}
-	after, err := processCPU(u.pid)
+	link, err := url.Parse(strings.TrimSpace(line))
 	if err != nil {
-		return processUsage{}, err
+		return nil, err
 	}
-	kib, err := cluster.ProcessMemoryKiB(u.pid, "VmHWM")
-	return processUsage{cpu: after - before, peakMiB: float64(kib) / 1024}, err
+
+	u := &webUI{pid: pid, origin: "http://127.0.0.1:" + link.Port()}
+	var login struct{ Session string }
+	err = u.post(ctx, "/enter", fmt.Sprintf(`{"secret":%q}`, link.Fragment), &login)
+	u.session = login.Session
+	return u, err
+}
+
+// timedInUI is like timed, and also stores what the UI's process has used.
+func (a *attempt) timedInUI(ctx context.Context, u *webUI, do func() error) error {
+	return a.timed(ctx, func() error {
+		before, err := processCPU(u.pid)
+		if err != nil {
+			return err
+		}
+		if err := do(); err != nil {
+			return err
+		}
+		after, err := processCPU(u.pid)
+		if err != nil {
+			return err
+		}
+
+		kib, err := cluster.ProcessMemoryKiB(u.pid, "VmHWM")
+		a.cost.ownCPU, a.cost.peakMiB = after-before, float64(kib)/1024
+		return err
+	})
 }
 
 // send returns the body of a successful response, which the caller must close.
@@ -173,42 +158,29 @@ func (u *webUI) post(ctx context.Context, path, body string, result any) error {
 	return json.NewDecoder(response).Decode(result)
 }
 
-// readPage opens a page, and returns when one of its sections has arrived.
-func (u *webUI) readPage(ctx context.Context, page, section string) error {
+// loadPage opens a page, and waits until the given sections have arrived. It returns the page's further events, which end
+// with ctx.
+func (u *webUI) loadPage(ctx context.Context, page string, sections []string) (io.Reader, error) {
 	events, err := u.send(ctx, http.MethodGet, "/events?at="+url.QueryEscape(page), "")
 	if err != nil {
-		return err
+		return nil, err
 	}
-	defer func() { _ = events.Close() }()
+	giveUp := time.AfterFunc(time.Minute, func() { _ = events.Close() }) // a misspelt section never arrives
+	defer giveUp.Stop()
 
-	for decoder := json.NewDecoder(events); ; {
+	decoder := json.NewDecoder(events)
+	for waiting := slices.Clone(sections); len(waiting) > 0; {
 		var event struct {
 			Is    string
 			Fault json.RawMessage
 		}
-		switch err := decoder.Decode(&event); {
-		case err != nil:
-			return err
-		case event.Is == section && event.Fault != nil:
-			return fmt.Errorf("%s", event.Fault)
-		case event.Is == section:
-			return nil
+		if err := decoder.Decode(&event); err != nil {
+			return nil, fmt.Errorf("wait for %v: %w", waiting, err)
 		}
+		if event.Fault != nil && slices.Contains(waiting, event.Is) {
+			return nil, fmt.Errorf("section %s: %s", event.Is, event.Fault)
+		}
+		waiting = slices.DeleteFunc(waiting, func(section string) bool { return section == event.Is })
 	}
-}
-
-// stay keeps a page open for idleTime.
-func (u *webUI) stay(ctx context.Context, page string) error {
-	ctx, cancel := context.WithTimeout(ctx, idleTime)
-	defer cancel()
-	events, err := u.send(ctx, http.MethodGet, "/events?at="+url.QueryEscape(page), "")
-	if err != nil {
-		return err
-	}
-	defer func() { _ = events.Close() }()
-
-	if _, err := io.Copy(io.Discard, events); ctx.Err() == nil {
-		return fmt.Errorf("the page's events ended early: %w", cmp.Or(err, io.EOF))
-	}
-	return nil
+	return events, nil
 }

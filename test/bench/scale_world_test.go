@@ -2,184 +2,172 @@ package bench
 
 import (
 	"context"
+	"encoding/base64"
 	"fmt"
-	"log/slog"
-	"sync"
+	"os"
+	"path/filepath"
+	"strings"
 	"testing"
-	"time"
-
-	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
-	"unibus.internal/internal/control/audit"
-	"unibus.internal/internal/control/change"
-	"unibus.internal/internal/control/record"
-	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 )
 
 // This file builds the clusters of BenchmarkScale.
 
-// The operations ask about the account shop, which is the same at every size, and about one of its users.
+// The account shop has the same users and streams at every size.
 const (
-	shopUsers   = 50
+	shopUsers   = 40
 	shopStreams = 3
-	shopUser    = "u00002"
 )
 
-// clusterSize is the number of users, accounts and streams in a cluster. Each user has a grant, a token and an audit
-// entry. What doesn't belong to shop is spread evenly over the other accounts.
-type clusterSize struct{ users, accounts, streams int }
+// clusterSize is the number of users, accounts and streams in a cluster.
+type clusterSize struct {
+	users, accounts, streams int
+	isUneven                 bool // see seedUnevenUser
+}
+
+func parseClusterSize(text string) (s clusterSize, err error) {
+	numbers, isUneven := strings.CutSuffix(text, ":uneven")
+	s.isUneven = isUneven
+	_, err = fmt.Sscanf(numbers, "%d:%d:%d", &s.users, &s.accounts, &s.streams)
+	if err != nil || s.accounts < 2 || s.users < shopUsers+s.accounts || s.streams < shopStreams {
+		return s, fmt.Errorf("invalid size %q: want USERS:ACCOUNTS:STREAMS[:uneven], with at least 2 accounts, of which the "+
+			"first takes %d users and %d streams", text, shopUsers, shopStreams)
+	}
+	return s, nil
+}
 
 func (s clusterSize) String() string {
-	return fmt.Sprintf("%d users, %d accounts, %d streams", s.users, s.accounts, s.streams)
-}
-
-func (s clusterSize) isValid() bool {
-	if s.accounts == 1 {
-		return s.users == shopUsers && s.streams > 0
+	text := fmt.Sprintf("%d users, %d accounts, %d streams", s.users, s.accounts, s.streams)
+	if s.isUneven {
+		text += ", uneven"
 	}
-	return s.accounts > 1 && s.users >= shopUsers+s.accounts-1 && s.streams > 0
+	return text
 }
 
-// accountOf returns the account of the i-th user or stream, where the first inShop belong to shop.
+// accountOf returns the account of the i-th user or stream, where the first inShop belong to shop. The others are spread
+// evenly, except that an uneven cluster has four fifths of them in team1.
 func (s clusterSize) accountOf(i, inShop int) bus.AppAccount {
-	if i < inShop || s.accounts == 1 {
+	switch {
+	case i < inShop:
 		return "shop"
+	case !s.isUneven:
+		return s.team(i)
+	case i%5 == 0:
+		return s.team(i / 5)
 	}
-	return teamAccount(1 + i%(s.accounts-1))
+	return "team1"
 }
 
-func teamAccount(n int) bus.AppAccount { return bus.AppAccount(fmt.Sprint("team", n)) }
+// team returns one of the accounts other than shop, in turn as i grows.
+func (s clusterSize) team(i int) bus.AppAccount {
+	return bus.AppAccount(fmt.Sprint("team", 1+i%(s.accounts-1)))
+}
 
-// scaleWorld is a cluster of a given size, with the durable room ops.
+// accountRows returns the accounts as rows of an inventory.
+func (s clusterSize) accountRows() []string {
+	limits := fmt.Sprintf(" disk=64MB memory=1MB streams=%d", s.streams)
+	rows := []string{"shop" + limits}
+	for i := range s.accounts - 1 {
+		rows = append(rows, string(s.team(i))+limits)
+	}
+	return rows
+}
+
+func seededName(i int) bus.Handle { return bus.Handle(fmt.Sprintf("u%05d", i)) }
+
+// scaleWorld is a cluster of a given size. The table of BenchmarkScale describes what its rows can rely on.
 type scaleWorld struct {
 	*world
-	dir              string                    // the working directory of commands
-	owner            *team.Person              // owns shop; in olderRelease, only has full access
-	admin, lead      *sdk.Client               // act as Admin and as owner
-	ownerSeed        string                    // a file with owner's key
-	keys             []bus.UserKey             // of the users that fill the cluster
-	secrets          map[bus.AppAccount]string // a login token for each account
-	shopTokenIDs     []string
-	created          map[string]string // the IDs of what operations have created, by a name of their choice
-	adminUI, ownerUI *webUI
+	size          clusterSize
+	isOlder       bool // it runs olderRelease
+	dir           string
+	actors        map[string]*scaleActor
+	variables     map[string]string
+	localPortBase int
+}
+
+// scaleActor is a user who runs rows.
+type scaleActor struct {
+	*team.Person
+	client   *sdk.Client
+	seedFile string
 }
 
 func newScaleWorld(t testing.TB, bin string, size clusterSize) *scaleWorld {
-	limits := fmt.Sprintf(" disk=64MB memory=1MB streams=%d", shopStreams+size.streams)
-	accounts := []string{"shop" + limits}
-	for n := 1; n < size.accounts; n++ {
-		accounts = append(accounts, string(teamAccount(n))+limits)
-	}
 	w := &scaleWorld{
-		world: newWorld(t, cluster.Options{Bin: bin, Accounts: accounts}), dir: t.TempDir(),
-		secrets: map[bus.AppAccount]string{}, created: map[string]string{},
+		world: newWorld(t, cluster.Options{Bin: bin, Accounts: size.accountRows()}), size: size, isOlder: bin != "",
+		dir: cluster.TempDir(t), actors: map[string]*scaleActor{}, localPortBase: cluster.ReservePorts(t),
 	}
+	w.addActors()
+	w.addOpsRoom()
+	users := w.seedUsers()
+	w.seedAuditLog(users)
+	w.seedStreams(users)
+	w.writeFiles()
 
-	w.WriteAdminSeed(w.Admin)
-	w.owner = w.AddUser("lead")
-	w.ownerSeed = w.owner.SeedFile(t)
-	w.admin, w.lead = w.SDK(t, w.Admin), w.SDK(t, w.owner)
-	w.AddRoom("ops", w.Admin, bus.RoomOptions{Durable: true})
-	rights := bus.AccountRights{Mode: bus.AccountFull, Owner: bin == ""}
-	_, err := w.admin.GrantAccount(t.Context(), "shop", "lead", bus.GrantChange{Rights: &rights})
-	team.NoError(t, err)
-
-	w.seedServices(size)
-	w.seedAuditLog()
-	w.seedStreams(size)
+	issuerKey := team.NewPerson(t, "issuer").Key()
+	w.variables = map[string]string{
+		"api": w.APIURL(1), "metrics": w.AdminURL(1, cluster.Membership) + "/metrics", "dir": w.dir, "cluster": w.Dir, "local": w.localDir(),
+		"signer": team.PublicKey(t, w.Seed("ops")), "token": users[0].LoginTokens()[0].ID, "tokenStart": users[0].LoginTokens()[0].ID[:3],
+		"userKey": users[0].Key.NKey(), "issuerKey": base64.RawURLEncoding.EncodeToString(issuerKey[:]),
+	}
 	return w
 }
 
-// seedServices stores machine users with a grant and a token each, and returns when every service knows them.
-func (w *scaleWorld) seedServices(size clusterSize) {
-	now := time.Now().UTC().Truncate(time.Millisecond)
-	w.BulkLoad(func(put team.Put) {
-		for i := range size.users {
-			account := size.accountOf(i, shopUsers)
-			secret, token := record.GenerateLoginToken()
-			token.Account, token.CreatedAt, token.CreatedBy = account, now, record.DirectActor
-			grant := record.AccountGrant{Account: account, Mode: bus.AccountFull, GrantedAt: now, GrantedBy: record.DirectActor}
-			u := record.User{
-				V: record.UserVersion, Key: record.RandomPublicKey(), Handle: bus.Handle(fmt.Sprintf("u%05d", i)),
-				Role: bus.Member, Status: bus.Active, Machine: true, CreatedAt: now,
-			}.WithAccountGrants([]record.AccountGrant{grant}).WithLoginTokens([]record.LoginToken{token})
-			put(stream.Users, u.Key.Hex(), u)
-
-			w.keys = append(w.keys, u.Key)
-			w.secrets[account] = secret
-			if account == "shop" {
-				w.shopTokenIDs = append(w.shopTokenIDs, token.ID)
-			}
-		}
-	})
-
-	// The stream is ordered, so a service that acknowledges this change has applied all records before it.
-	w.RetryChange("load the users", func(ctx context.Context) (change.Result, error) {
-		return w.Store.SetMember(ctx, "ops", w.owner.Key(), bus.Writer)
-	})
-}
-
-// seedAuditLog writes an entry about each user.
-func (w *scaleWorld) seedAuditLog() {
-	const writers = 128 // entries that arrive together share a block
-	ctx, cancel := context.WithCancel(w.T.Context())
-	var running, writing sync.WaitGroup
-	defer running.Wait()
-	defer cancel()
-	log := audit.NewWriter(audit.Config{Conn: w.Ops(), Instance: "unibusctl-direct", Log: slog.New(slog.DiscardHandler), Now: time.Now})
-	running.Go(func() { log.Run(ctx) })
-
-	for first := range writers {
-		writing.Go(func() {
-			for i := first; i < len(w.keys); i += writers {
-				entry := bus.AuditEntry{
-					At: time.Now(), Kind: bus.AuditOutcome, Action: audit.UserAdd, Actor: record.DirectActor, User: w.keys[i].NKey(), Result: "ok",
-				}
-				if err := log.Record(ctx, entry); err != nil {
-					w.T.Errorf("fill the audit log: %v", err)
-					return
-				}
-			}
-		})
+func (w *scaleWorld) addActors() {
+	w.WriteAdminSeed(w.Admin)
+	for _, p := range []*team.Person{w.Admin, w.AddUser("owner"), w.AddUser("ann"), w.AddUser("bob")} {
+		w.actors[p.Name] = &scaleActor{p, w.SDK(w.T, p), p.SeedFile(w.T)}
 	}
-	writing.Wait()
-}
 
-// seedStreams creates the streams S0, S1 and so on, each with a consumer. It leaves a client connected to each account
-// that has one.
-func (w *scaleWorld) seedStreams(size clusterSize) {
-	clients := map[bus.AppAccount]jetstream.JetStream{}
-	for i := range size.streams {
-		account := size.accountOf(i, shopStreams)
-		if clients[account] == nil {
-			clients[account] = w.connectTo(account)
-		}
-
-		config := jetstream.StreamConfig{Name: fmt.Sprint("S", i), Subjects: []string{fmt.Sprintf("s%d.>", i)}, Replicas: 3}
-		cluster.WaitFor(w.T, time.Minute, "stream "+config.Name, func() error {
-			s, err := clients[account].CreateOrUpdateStream(w.T.Context(), config)
-			if err != nil {
-				return err
-			}
-			_, err = s.CreateOrUpdateConsumer(w.T.Context(), jetstream.ConsumerConfig{Durable: "worker"})
-			return err
+	for name, rights := range map[string]bus.AccountRights{
+		"owner": {Mode: bus.AccountFull, Owner: !w.isOlder}, "admin": {Mode: bus.AccountFull},
+	} {
+		w.MustSetUp("grant shop to "+name, func(ctx context.Context) error {
+			return errorOf(w.actors["admin"].client.GrantAccount(ctx, "shop", name, bus.GrantChange{Rights: &rights}))
 		})
 	}
 }
 
-func (w *scaleWorld) connectTo(account bus.AppAccount) jetstream.JetStream {
-	var nc *nats.Conn
-	cluster.WaitFor(w.T, time.Minute, "a login to "+string(account), func() (err error) {
-		nc, err = w.Dial(1, nats.Token(w.secrets[account]))
-		return err
-	})
-	w.T.Cleanup(nc.Close)
-	js, err := jetstream.New(nc)
-	team.NoError(w.T, err)
-	return js
+// addOpsRoom creates the durable room ops with a message, in which ann answers requests on the topic echo.
+func (w *scaleWorld) addOpsRoom() {
+	ctx, ann := w.T.Context(), w.actors["ann"].Person
+	w.AddRoom("ops", w.Admin, bus.RoomOptions{Durable: true})
+	w.Join("ops", ann, bus.Writer)
+
+	room := w.OpenRoom(w.T, ann, "ops")
+	team.NoError(w.T, errorOf(room.Publish(ctx, "news", []byte("hello"))))
+	team.NoError(w.T, errorOf(room.SubscribeRequests(ctx, sdk.ResponderOptions{Topic: "echo"}, func(m sdk.Message) {
+		_ = room.Reply(ctx, m, m.Data) // the row that sent the request fails
+	})))
+}
+
+// writeFiles writes accounts.env and first.yaml, which give an empty cluster the accounts and as many users as this one.
+func (w *scaleWorld) writeFiles() {
+	var accounts, access strings.Builder
+	for i, row := range w.size.accountRows() {
+		fmt.Fprintf(&accounts, "ACCOUNT_%d=%q\n", i+1, row)
+	}
+
+	usersByAccount := map[bus.AppAccount][]bus.Handle{}
+	access.WriteString("users:\n")
+	for i := range w.size.users {
+		fmt.Fprintf(&access, "  %s: {generate_key: true, machine: true}\n", seededName(i))
+		account := w.size.accountOf(i, shopUsers)
+		usersByAccount[account] = append(usersByAccount[account], seededName(i))
+	}
+	access.WriteString("accounts:\n")
+	for account, users := range usersByAccount {
+		fmt.Fprintf(&access, "  %s:\n    users:\n", account)
+		for _, name := range users {
+			fmt.Fprintf(&access, "      %s: full\n", name)
+		}
+	}
+
+	team.NoError(w.T, os.WriteFile(filepath.Join(w.dir, "accounts.env"), []byte(accounts.String()), 0o600))
+	team.NoError(w.T, os.WriteFile(filepath.Join(w.dir, "first.yaml"), []byte(access.String()), 0o600))
 }
