@@ -273,6 +273,10 @@ func (s *Store) FormerNames(ctx context.Context) ([]bus.FormerName, error) {
 		if err != nil {
 			return names, err
 		}
+		// Nearly every reservation is for its owner's current name. Skip those before the costly parsing of their key.
+		if u, _, ok := state.UserByHandle(reservation.Handle); ok && u.RotatedTo == nil && u.Key.Hex() == reservation.User {
+			continue
+		}
 		if k, err := bus.ParseUserKey(reservation.User); err == nil {
 			// A reservation is for a former name if its owner has another name today.
 			if owner := state.Person(k); owner.Handle != "" && owner.Handle != reservation.Handle {
