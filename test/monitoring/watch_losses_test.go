@@ -205,13 +205,14 @@ func (p *watchedProgram) addConsumerOn(node, stream, name string) {
 	})
 }
 
-// refuseMachineOnce plays a library that gives up when its token has ended.
+// refuseMachineOnce plays a library that gives up when its token is revoked, before it has switched to the new one.
 func (m *monitored) refuseMachineOnce(t *testing.T, name string) {
 	m.addUser(name)
 	m.API(1, m.Admin).Want(t, http.StatusOK, "PATCH", "/v1/users/"+name, dict{"machine": true})
 	team.MustSucceed(t, m.CLI("account", "grant", "shop", name))
 	token := strings.TrimSpace(m.CLI("token", "create", "--account", "shop", "--user", name).Stdout)
 	id, _ := bus.LoginTokenID(token)
+	team.MustSucceed(t, m.CLI("token", "create", "--account", "shop", "--user", name))
 	m.API(1, m.Admin).Want(t, http.StatusOK, "DELETE", "/v1/tokens/"+id, nil)
 	if nc, err := m.Dial(2, nats.Token(token), nats.NoReconnect()); err == nil {
 		nc.Close()

@@ -8,6 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/lists"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/record"
 )
@@ -91,7 +92,7 @@ func isLockedOut(state access.State, e event, now time.Time) bool {
 		return false
 	}
 
-	return !isGrantRevoked(u, e) && !hasReplacedToken(u, e, now)
+	return !isGrantRevoked(u, e) && !isTokenRetired(u, e, now)
 }
 
 // isGrantRevoked reports whether an admin has revoked u's access to e's account. A grant that merely expired doesn't
@@ -102,21 +103,20 @@ func isGrantRevoked(u record.User, e event) bool {
 	})
 }
 
-// hasReplacedToken reports whether the login rejected in e used a revoked token that u has already replaced, by logging
-// in after a newer token was created. That happens when a token is rotated without downtime. The rejection then comes
-// from the old process, and is harmless.
-func hasReplacedToken(u record.User, e event, now time.Time) bool {
+// isTokenRetired reports whether the login rejected in e used a token that somebody has revoked, and the rejection is what
+// they wanted. It isn't if u has been given a successor but hasn't logged in since: the application should then be running,
+// and has missed the switch.
+func isTokenRetired(u record.User, e event, now time.Time) bool {
 	rejected, isKnown := u.LoginToken(e.Token)
 	if !isKnown || rejected.Ended != bus.TokenRevoked {
 		return false
 	}
 
-	return slices.ContainsFunc(u.LoginTokens(), func(t record.LoginToken) bool {
-		// A successor is a token for the same purpose that is no older and still valid.
-		isSuccessor := t.Account == rejected.Account && t.Leaf == rejected.Leaf && !t.CreatedAt.Before(rejected.CreatedAt) &&
-			u.TokenEnd(t, now) == ""
-		return isSuccessor && e.LastLogin.After(t.CreatedAt)
+	// A successor is a token for the same purpose that is no older and still valid.
+	successors := lists.Filter(u.LoginTokens(), func(t record.LoginToken) bool {
+		return t.Account == rejected.Account && t.Leaf == rejected.Leaf && !t.CreatedAt.Before(rejected.CreatedAt) && u.TokenEnd(t, now) == ""
 	})
+	return len(successors) == 0 || slices.ContainsFunc(successors, func(t record.LoginToken) bool { return e.LastLogin.After(t.CreatedAt) })
 }
 
 // needsUserAction reports whether a rejected login will keep failing until somebody changes the application or its

@@ -200,31 +200,33 @@ func TestCatchingUp(t *testing.T) {
 
 // A machine whose library has given up stays on the list, unless an admin has meant that.
 func TestLockedOutMachine(t *testing.T) {
+	revokeToken := func(u *record.User) { (*u.Tokens)[0].Ended = bus.TokenRevoked }
 	for _, tt := range []struct {
 		name     string
 		change   func(u *record.User, now time.Time)
 		isListed bool
 	}{
-		{"only its token is revoked", func(*record.User, time.Time) {}, true},
+		{"its token has expired", func(*record.User, time.Time) {}, true},
+		{"its token is revoked", func(u *record.User, _ time.Time) { revokeToken(u) }, false},
 		{"it is suspended", func(u *record.User, _ time.Time) { u.Status = bus.Suspended }, false},
 		{"it is revoked", func(u *record.User, now time.Time) { u.Status, u.RevokedAt = bus.Revoked, &now }, false},
 		{"it is a person", func(u *record.User, _ time.Time) { u.Machine = false }, false},
 		{"its grant has expired", func(u *record.User, now time.Time) { (*u.Grants)[0].EndedAt = &now }, true},
 		{"its grant is revoked", func(u *record.User, now time.Time) { (*u.Grants)[0].EndedAt, (*u.Grants)[0].RevokedBy = &now, "direct" }, false},
-		{"it has logged in since it got a new token", func(u *record.User, now time.Time) { addToken(u, now.Add(-time.Minute), "") }, false},
-		{"it has not used its new token", func(u *record.User, now time.Time) { addToken(u, now.Add(time.Minute), "") }, true},
+		{"it has logged in since it got a new token", func(u *record.User, now time.Time) { revokeToken(u); addToken(u, now.Add(-time.Minute), "") }, false},
+		{"it has not used its new token", func(u *record.User, now time.Time) { revokeToken(u); addToken(u, now.Add(time.Minute), "") }, true},
 	} {
 		f := newFixture(t)
 		u := accesstest.User(accesstest.Key(t), "billing")
 		u.Machine = true
 		full := bus.AccountAccess{Account: "shop", Mode: bus.AccountFull}
 		u.Grants = &[]record.AccountGrant{{AccountAccess: full, GrantedAt: f.records.T, GrantedBy: "direct"}}
-		revoked := addToken(&u, f.records.T.Add(-time.Hour), bus.TokenRevoked)
+		ended := addToken(&u, f.records.T.Add(-time.Hour), bus.TokenExpired)
 		tt.change(&u, f.records.T)
 		f.records.Put(1, u.Key.Hex(), accesstest.Encode(t, u))
 		f.serverEvent(u.Key.NKey(), 1, "")
 		f.pass(time.Second)
-		f.refuse(connreport.Login{User: u.Key.NKey(), Account: "shop", Token: revoked, Reason: "token_ended"})
+		f.refuse(connreport.Login{User: u.Key.NKey(), Account: "shop", Token: ended, Reason: "token_ended"})
 		f.wantTroubles(tt.name, "billing token_ended 1;")
 		f.pass(18 * time.Minute)
 		events, since := f.events.find(f.records.T, func(event) bool { return true })
