@@ -154,11 +154,12 @@ func describeKnownCredentials(known bus.Credentials) (notes []Note) {
 			howKnown = fmt.Sprintf("with the key of %s, this user may have seen", hook.SeenThrough)
 		}
 		if hook.SeenOnlyOld {
-			warn("", "%s an old secret of %s %s of room %s. It has been renewed, and that secret stops working at %s", howKnown, kind,
+			warn("", "%s an old secret of %s %s of room %s. It has been renewed, and that secret stops working by %s", howKnown, kind,
 				hook.Name, hook.Room, wording.FormatTime(record.OldSecretEnd(hook)))
 			continue
 		}
-		warn(renewHookCommand(hook), "%s the secret of %s %s of room %s, which stays valid. Replace it", howKnown, kind, hook.Name, hook.Room)
+		warn(renewHookCommand(hook), "%s the secret of %s %s of room %s, which stays valid, even for up to an hour after a renewal. "+
+			"Replace it", howKnown, kind, hook.Name, hook.Room)
 	}
 
 	for _, i := range known.Invites {
@@ -201,12 +202,17 @@ func renewInviteCommand(i bus.InviteInfo) string {
 
 // DescribeToken identifies a login token in words, such as "login token ID (NAME) of bob for account shop".
 func DescribeToken(t bus.LoginTokenInfo) string {
-	name, target := "", "the rooms"
+	name := ""
 	if t.Name != "" {
 		name = " (" + wording.Printable(t.Name) + ")"
 	}
-	if t.Account != "" {
-		target = "account " + string(t.Account)
+	return fmt.Sprintf("login token %s%s of %s for %s", t.ID, name, t.Handle, describeTarget(t))
+}
+
+// describeTarget says what a token logs in to.
+func describeTarget(t bus.LoginTokenInfo) string {
+	if t.Account == "" {
+		return "the rooms"
 	}
-	return fmt.Sprintf("login token %s%s of %s for %s", t.ID, name, t.Handle, target)
+	return "account " + string(t.Account)
 }

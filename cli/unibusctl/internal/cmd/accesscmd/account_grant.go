@@ -10,7 +10,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/access/consequence"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/dialog"
-	"unibus.internal/internal/control/record"
 	"unibus.internal/internal/wording"
 )
 
@@ -69,7 +68,7 @@ func printGrantPlan(ctx context.Context, a *cmdutil.App, o accountGrantOptions) 
 func (o accountGrantOptions) confirm(ctx context.Context, a *cmdutil.App) error {
 	if o.change.FollowGroups {
 		const question = "none of the user's groups gives access to this account, so they will lose access. Continue?"
-		return confirmEndedLogins(ctx, a, o.user, consequence.FollowGroups(o.account), question)
+		return confirmEndedCredentials(ctx, a, o.user, consequence.FollowGroups(o.account), question)
 	}
 
 	// --expires alone says that the access ends. With permission flags, it usually means that only those do.
@@ -77,12 +76,8 @@ func (o accountGrantOptions) confirm(ctx context.Context, a *cmdutil.App) error 
 		return nil
 	}
 	preview, _ := o.preview(ctx, a) // the change reports its own errors
-	if len(preview.Before) == 0 || len(preview.After) == 0 {
-		return nil
-	}
-	oldEnd := preview.Before[len(preview.Before)-1].ExpiresAt
-	newEnd := preview.After[len(preview.After)-1].ExpiresAt
-	if !record.ExpiresLater(oldEnd, newEnd) {
+	newEnd := consequence.EarlierEnd(preview)
+	if newEnd == nil {
 		return nil
 	}
 	warning := fmt.Sprintf("%s won't get their present permissions back. At %s, they lose all access to account %s, and their "+

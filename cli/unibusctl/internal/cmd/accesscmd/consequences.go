@@ -3,6 +3,7 @@ package accesscmd
 import (
 	"cmp"
 	"context"
+	"errors"
 	"time"
 
 	"unibus.internal/bus"
@@ -98,29 +99,35 @@ func warnAndConfirm(a *cmdutil.App, warning, question string) error {
 // previewTimeout keeps a slow node from holding up a suspension.
 const previewTimeout = 2 * time.Second
 
-// confirmEndedLogins asks for confirmation if a reversible change, which edit simulates, would permanently end some of
-// user's login tokens or workload logins. It asks only a person at a terminal. A script learns of them from the result.
-func confirmEndedLogins(ctx context.Context, a *cmdutil.App, user string, edit consequence.Edit, question string) error {
+// confirmEndedCredentials asks for confirmation if a reversible change, which edit simulates, would permanently end some of
+// user's tokens, workload logins or invites, or if that can't be checked. It asks only a person at a terminal. A script
+// learns of them from the result.
+func confirmEndedCredentials(ctx context.Context, a *cmdutil.App, user string, edit consequence.Edit, question string) error {
 	if !cmdutil.IsAttended(a) {
 		return nil
 	}
 
-	// Ignore errors here. The change itself reports its own.
-	endsLogins := false
-	_ = a.WithBackend(ctx, previewTimeout, func(ctx context.Context, b cmdutil.Backend) error {
+	endsCredentials := false
+	err := a.WithBackend(ctx, previewTimeout, func(ctx context.Context, b cmdutil.Backend) error {
 		before, err := b.UserAccess(ctx, user)
+		if err != nil {
+			return err
+		}
 		ended := consequence.Predict(before, edit, cmdutil.ClusterNow(a)).Ended
-		endsLogins = len(ended.Tokens)+len(ended.Workloads) > 0
-		if endsLogins {
+		endsCredentials = consequence.CountEnded(ended) != ""
+		if endsCredentials {
 			printPreview(ctx, a, b, before.User.NKey, bus.Consequences{Ended: ended})
 		}
-		return err
+		return nil
 	})
 
-	if !endsLogins {
-		return nil
+	switch {
+	case bus.CodeOf(err) == bus.Unavailable, errors.Is(err, context.DeadlineExceeded): // the change itself reports any other error
+		return warnAndConfirm(a, "couldn't check whether this permanently ends any tokens or invites", "continue?")
+	case endsCredentials:
+		return a.Confirm(question)
 	}
-	return a.Confirm(question)
+	return nil
 }
 
 // omitKnownCredentials removes from a preview the credentials that the user knows and that stay valid. It is for

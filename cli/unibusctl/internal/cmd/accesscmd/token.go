@@ -3,13 +3,11 @@ package accesscmd
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/access/consequence"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
@@ -275,27 +273,6 @@ func describeTokenEnd(end bus.TokenEnd) string {
 		return "ended with access"
 	}
 	return string(end)
-}
-
-// noteEndedTokens tells an admin who has resumed a user that the user's old login tokens stay invalid. It says nothing
-// unless the suspension ended a token and no valid token is left.
-func noteEndedTokens(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string) {
-	tokens, _ := b.LoginTokens(ctx, user) // errors are ignored, because this is only for a note
-
-	// A suspension ends a token with TokenInterrupted. Take the newest, because a rotation has shortened any before it.
-	slices.SortStableFunc(tokens, func(x, y bus.LoginTokenInfo) int { return y.CreatedAt.Compare(x.CreatedAt) })
-	endedIndex := slices.IndexFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == bus.TokenInterrupted })
-	hasValid := slices.ContainsFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == "" })
-	if endedIndex < 0 || hasValid || a.JSON {
-		return
-	}
-
-	if u, err := b.User(ctx, user); err == nil && u.Machine {
-		a.Infof("The earlier login tokens of %s are permanently invalid. To create a new one: %s", user,
-			consequence.CreateTokenCommand(tokens[endedIndex]))
-		return
-	}
-	a.Infof("The earlier login tokens of %s are permanently invalid. They can create new ones with `unibusctl token create`.", user)
 }
 
 func tokenRevokeCommand(a *cmdutil.App) *cli.Command {

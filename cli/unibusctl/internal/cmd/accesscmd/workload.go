@@ -312,15 +312,6 @@ func workloadRevokeCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// noteOutdatedWorkloads tells an admin who has resumed a machine user that its pods are locked out until they get new
-// tokens.
-func noteOutdatedWorkloads(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string) {
-	logins, _ := b.WorkloadLogins(ctx, user) // errors are ignored, because this is only for a note
-	if slices.ContainsFunc(logins, func(w bus.WorkloadInfo) bool { return w.Ended == "" }) && !a.JSON {
-		a.Infof("Pods that log in as %s need a token from after the suspension. Wait for their tokens to renew, or recreate the pods.", user)
-	}
-}
-
 func workloadTestCommand(a *cmdutil.App) *cli.Command {
 	var file string
 	return &cli.Command{

@@ -60,7 +60,7 @@ func PrintExposedHooks(a *App, c bus.Change) {
 			continue
 		}
 		if hook.SeenOnlyOld {
-			_ = a.PrintWrapped("WARNING: the user knows an old secret of hook %s of room %s, which works until %s", hook.Name, hook.Room,
+			_ = a.PrintWrapped("WARNING: the user knows an old secret of hook %s of room %s, which stops working by %s", hook.Name, hook.Room,
 				wording.FormatTime(record.OldSecretEnd(hook)))
 			continue
 		}
@@ -71,5 +71,5 @@ func PrintExposedHooks(a *App, c bus.Change) {
 	if !canStillPost {
 		return
 	}
-	_ = a.PrintWrapped("After a renewal, the old secret works for another hour. To end a hook at once, run unibusctl hook revoke")
+	_ = a.PrintWrapped("After a renewal, the old secret works for up to an hour. To end a hook at once, run unibusctl hook revoke")
 }

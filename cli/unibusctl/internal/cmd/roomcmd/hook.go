@@ -17,6 +17,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/userfile"
+	"unibus.internal/cli/unibusctl/internal/access/consequence"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
@@ -188,12 +189,15 @@ func hookRenewCommand(a *cmdutil.App) *cli.Command {
 	var o hookOptions
 	return &cli.Command{
 		Name: "renew", ArgsUsage: "ROOM NAME", Usage: "rotate a hook's secret; the old one works for an hour",
-		Description: "Prints a new secret for the hook. Update the sender within an hour, before the old secret stops working.\n" +
+		Description: "Prints a new secret for the hook, and when the old one expires, which is within an hour. Update the sender before then.\n" +
 			"The new secret gets the same lifetime as the old one, unless you set --expires.\n\n" +
 			"   unibusctl hook renew alerts alertmanager --out hook",
 		Flags:  []cli.Flag{hookExpiresFlag(a, &o), hookOutFlag(&o)},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.ParseInto(&o.name, bus.ParseHookName)),
 		Action: func(c *cli.Context) error {
+			if err := confirmRepeatedRenewal(c.Context, a, o); err != nil {
+				return err
+			}
 			return issueHookSecret(c.Context, a, o, func(ctx context.Context, b cmdutil.Backend) (bus.HookCreated, error) {
 				ttl, err := o.lifetime(ctx, a, b)
 				if err != nil {
@@ -203,6 +207,25 @@ func hookRenewCommand(a *cmdutil.App) *cli.Command {
 			})
 		},
 	}
+}
+
+// confirmRepeatedRenewal asks a person at a terminal before a hook is renewed again while its old secret still works.
+func confirmRepeatedRenewal(ctx context.Context, a *cmdutil.App, o hookOptions) error {
+	if !cmdutil.IsAttended(a) {
+		return nil
+	}
+	// The renewal reports its own errors.
+	hooks, _ := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.HookInfo, error) {
+		return b.Hooks(ctx, bus.HookQuery{Room: o.room})
+	})
+
+	for _, h := range hooks {
+		if warning := consequence.DescribeRepeatedRenewal(h); h.Name == o.name && warning != "" {
+			a.Infof("WARNING: %s.", warning)
+			return a.Confirm("renew it again?")
+		}
+	}
+	return nil
 }
 
 func hookRevokeCommand(a *cmdutil.App) *cli.Command {
@@ -333,6 +356,10 @@ func issueHookSecret(
 			err = saveSecret(a, created, files)
 		default:
 			err = printSecret(a, created)
+		}
+
+		if secrets := created.Hook.Secrets; len(secrets) > 1 && !a.JSON { // newest first
+			a.Infof("The previous secret expires at %s.", wording.FormatTime(secrets[1].Until))
 		}
 
 		// Print the state of the replicas as a note, because stdout is reserved for the secret or URL.
