@@ -404,6 +404,9 @@ func (u *uiSuite) checkKeyboard(t *testing.T) {
 		p.Wait(10*time.Second, fmt.Sprintf("!!document.querySelector(%q)", act.button))
 		tabTo(t, p, act.button)
 		p.Press("Enter")
+		if act.button == "#suspend" { // it asks first
+			p.Press("Shift+Tab", "Enter")
+		}
 		p.WaitForText(15*time.Second, act.says)
 		tabTo(t, p, "#back")
 		p.Press("Enter")

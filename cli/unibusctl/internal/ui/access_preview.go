@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/access/consequence"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 )
 
@@ -78,21 +79,8 @@ func compareAccess(preview bus.AccessPreview, err error) (accessComparison, erro
 	before, after := describePeriods(preview.Before), describePeriods(preview.After)
 	return accessComparison{
 		Before: before, After: after, Warnings: newWarnings(before, after),
-		ChangesLaterFrom: firstChangedLaterPeriod(preview), EndsEarlierAt: earlierEnd(preview),
+		ChangesLaterFrom: firstChangedLaterPeriod(preview), EndsEarlierAt: consequence.EarlierEnd(preview),
 	}, nil
-}
-
-// earlierEnd returns when the user's access ends after the change, or nil unless that is sooner than before.
-func earlierEnd(preview bus.AccessPreview) *time.Time {
-	if len(preview.Before) == 0 || len(preview.After) == 0 {
-		return nil
-	}
-
-	oldEnd, newEnd := preview.Before[len(preview.Before)-1].ExpiresAt, preview.After[len(preview.After)-1].ExpiresAt
-	if newEnd == nil || (oldEnd != nil && !newEnd.Before(*oldEnd)) {
-		return nil
-	}
-	return newEnd
 }
 
 // newWarnings returns the warnings about the permissions in after that don't already apply to those in before.

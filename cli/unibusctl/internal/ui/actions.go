@@ -105,6 +105,8 @@ var actions = map[string]action{
 	"unacked":    readStream(readUnackedMessage),
 	"skip":       readStream(skipMessage),
 
+	"preview-suspend":     newAction(previewSuspend),
+	"end-old-secret":      accessChange(endOldHookSecrets),
 	"rotate-token":        accessChange(rotateToken),
 	"preview-end-secrets": newAction(previewEndSecrets),
 	"end-secrets":         accessChange(endSecrets),
@@ -117,7 +119,7 @@ var actions = map[string]action{
 	"preview-grant":    newAction(previewGrant),
 	"preview-member":   newAction(previewMember),
 	"preview-user":     newAction(previewUserEdit),
-	"edit-user":        accessChangeWithNotes(editUser),
+	"edit-user":        accessChange(editUser),
 	"invite":           newAction(createInvite),
 	"open-connections": newAction(listOpenConnections),
 	"account-names":    newAction(listAccountNames),

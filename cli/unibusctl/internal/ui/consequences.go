@@ -42,29 +42,46 @@ func explainChange(change bus.Change) explainedChange {
 		consequences.Left.Tokens = change.Tokens
 	}
 
-	// Avoid mentioning webhooks twice. change.Hooks lists the webhooks whose secret the user has seen, and the page
-	// gives those a section of their own. So the notes keep only what that section lacks: working webhooks whose
-	// secret the user may know indirectly, through a machine user (SeenThrough).
-	if len(change.Hooks) > 0 {
-		consequences.Left.Hooks = slices.DeleteFunc(consequences.Left.Hooks, func(h bus.HookInfo) bool { return h.SeenThrough == "" })
-		consequences.Ended.Hooks = nil
-	}
-
 	return explainedChange{change, describeConsequences(consequences), undecided}
+}
+
+// changePreview is what a change would do to a user's credentials.
+type changePreview struct {
+	Notes    []namedNote `json:"notes"`
+	Warnings []string    `json:"warnings"` // sum up what can't be undone, in a place that doesn't scroll
+}
+
+// predictChange describes what edit would do to a user whose access is current.
+func (s *server) predictChange(current bus.UserAccess, edit consequence.Edit) changePreview {
+	predicted := consequence.Predict(current, edit, s.now())
+	preview := changePreview{Notes: describeConsequences(predicted), Warnings: []string{}}
+	if ended := consequence.CountEnded(predicted.Ended); ended != "" {
+		preview.Warnings = append(preview.Warnings, "this permanently ends "+ended+".")
+	}
+	return preview
+}
+
+// previewSuspend describes what would happen if a user were suspended. It changes nothing.
+func previewSuspend(ctx context.Context, s *server, in userRequest) (changePreview, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	current, err := s.API.UserAccess(ctx, in.User)
+	return s.predictChange(current, consequence.Suspend), err
 }
 
 // previewRevoke describes what would happen if a user were revoked, or only their grant if the request names an
 // account. It changes nothing.
-func previewRevoke(ctx context.Context, s *server, in accountUserRequest) (any, error) {
+func previewRevoke(ctx context.Context, s *server, in accountUserRequest) (changePreview, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
 	if in.Account == "" {
 		current, err := s.API.UserAccess(ctx, in.User)
-		return describeConsequences(consequence.Predict(current, consequence.Revoke, s.now())), err
+		return s.predictChange(current, consequence.Revoke), err
 	}
 	current, err := s.loadAccessIn(ctx, in.Account, in.User)
-	return describeConsequences(consequence.Predict(current, consequence.RevokeAccount(in.Account), s.now())), err
+	return s.predictChange(current, consequence.RevokeAccount(in.Account)), err
 }
 
 // loadAccessIn returns at least a user's grant, tokens and workload logins for one account. It leaves out the

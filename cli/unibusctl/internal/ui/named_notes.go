@@ -15,6 +15,9 @@ type namedNote struct {
 	consequence.Note
 	Owner string `json:"owner,omitempty"` // the application, hook, issuer or invite
 	Brief string `json:"brief,omitempty"` // identifies the credential in a list, if the warning is followed by steps
+
+	// Credential holds the one credential that the warning is about, so that the page can offer to replace it.
+	Credential bus.Credentials `json:"credential,omitzero"`
 }
 
 // describeConsequences returns the same notes as the command line. Those about credentials that stay valid come first,
@@ -24,6 +27,7 @@ func describeConsequences(c bus.Consequences) []namedNote {
 	add := func(owner, brief string, one bus.Credentials) {
 		notes := withoutNames(consequence.Describe(bus.Consequences{Left: one}))
 		notes[0].Owner, notes[0].Brief = owner, brief
+		notes[0].Credential = one
 		groups = append(groups, notes)
 	}
 	for _, t := range c.Left.Tokens {

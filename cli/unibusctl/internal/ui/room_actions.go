@@ -186,12 +186,12 @@ func (s *server) isUnencrypted(id bus.RoomID) bool {
 // withHookSecret makes an action of a handler that creates a hook's secret. The browser receives the secret only in this
 // response.
 func withHookSecret(handle handler[hookRequest, bus.HookCreated]) action {
-	return accessChange(func(ctx context.Context, s *server, in hookRequest) (map[string]string, error) {
+	return accessChange(func(ctx context.Context, s *server, in hookRequest) (map[string]any, error) {
 		hook, err := handle(ctx, s, in)
 		if err != nil {
 			return nil, err
 		}
 		url, curl := s.HookExample(hook)
-		return map[string]string{"url": url, "curl": curl}, nil
+		return map[string]any{"url": url, "curl": curl, "hook": hook.Hook, "change": hook.Change}, nil
 	})
 }

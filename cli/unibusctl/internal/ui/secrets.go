@@ -82,3 +82,8 @@ func endSecrets(ctx context.Context, s *server, in userRequest) (bus.Change, err
 func keepSecrets(ctx context.Context, s *server, in userRequest) (bus.Change, error) {
 	return offboard.Keep(ctx, s.API, in.User)
 }
+
+// endOldHookSecrets ends the grace period of the secrets that a webhook's renewals have replaced.
+func endOldHookSecrets(ctx context.Context, s *server, in hookRequest) (bus.Change, error) {
+	return s.API.EndOldHookSecrets(ctx, in.Room, in.Name)
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/access/consequence"
 )
 
 func listUsernames(_ context.Context, s *server, _ emptyRequest) (any, error) {
@@ -14,8 +15,22 @@ func suspendUser(ctx context.Context, s *server, in userRequest) (bus.Change, er
 	return s.API.SuspendUser(ctx, in.User)
 }
 
-func resumeUser(ctx context.Context, s *server, in userRequest) (bus.Change, error) {
-	return s.API.ResumeUser(ctx, in.User)
+// resumeUser lifts a suspension. The result's notes say what still keeps the user out.
+func resumeUser(ctx context.Context, s *server, in userRequest) (explainedChange, error) {
+	change, err := s.API.ResumeUser(ctx, in.User)
+	if err != nil {
+		return explainedChange{}, err
+	}
+	return explainedChange{Change: change, Notes: s.describeLockout(ctx, in.User)}, nil
+}
+
+// describeLockout returns what still keeps out a user whose suspension or expiry has just been lifted.
+func (s *server) describeLockout(ctx context.Context, user string) []namedNote {
+	current, err := s.API.UserAccess(ctx, user)
+	if err != nil {
+		return []namedNote{{Text: "their earlier login tokens stay invalid, and checking whether they had any failed", IsWarning: true}}
+	}
+	return withoutNames(consequence.DescribeLockout(current))
 }
 
 func revokeUser(ctx context.Context, s *server, in userRequest) (bus.Change, error) {

@@ -7,6 +7,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/access/consequence"
 	"unibus.internal/cli/unibusctl/internal/access/offboard"
+	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/record"
 )
 
@@ -30,6 +31,8 @@ type userPage struct {
 	bus.UserDetail
 	State userState `json:"state"`
 
+	RevokedBy string `json:"revoked_by,omitempty"` // empty if the audit log doesn't say
+
 	// Secrets lists the working credentials of others that the user may know, with the steps that replace them.
 	// SecretsError says why the list is unknown.
 	Secrets      []namedNote    `json:"secrets"`
@@ -52,6 +55,10 @@ func (s *server) loadUserPage(ctx context.Context, user string) (any, error) {
 	if detail.RotatedTo != nil { // a replaced key's secrets are listed with the newest key
 		return page, nil
 	}
+	page.RevokedBy = s.findRevoker(ctx, detail.UserInfo)
+	if detail.Kind().IsHook() { // it can't create or see a secret
+		return page, nil
+	}
 
 	known, err := s.loadKnownSecrets(ctx, page)
 	if err != nil {
@@ -62,6 +69,29 @@ func (s *server) loadUserPage(ctx context.Context, user string) (any, error) {
 	page.Known = record.CountSecrets(known.Left)
 	page.Undecided = record.CountSecrets(known.Undecided)
 	return page, nil
+}
+
+// revocationWindow is how far from the time of a revocation its audit entry is looked for.
+const revocationWindow = 5 * time.Minute
+
+// findRevoker returns the name of whoever revoked a user. It returns "" if the user isn't revoked, or if the audit log
+// can't be read or no longer has the entry.
+func (s *server) findRevoker(ctx context.Context, u bus.UserInfo) string {
+	if u.RevokedAt == nil {
+		return ""
+	}
+
+	// The rest of the page is useful without this name, so errors are ignored.
+	records, _, _ := s.API.Audit(ctx, bus.AuditQuery{
+		User: u.NKey, Access: true, Since: u.RevokedAt.Add(-revocationWindow), Until: u.RevokedAt.Add(revocationWindow),
+	})
+	for _, r := range records {
+		if r.Action == audit.UserRevoke || r.Action == audit.HookRevoke {
+			names, _ := s.nameActors(ctx, r.Actor)
+			return names[r.Actor]
+		}
+	}
+	return ""
 }
 
 // loadKnownSecrets returns the working credentials that the page's user may know.
@@ -100,15 +130,35 @@ func (r userEditRequest) userPatch(now time.Time) bus.UserPatch {
 }
 
 // previewUserEdit describes the side effects of changing a user's role or expiry. It changes nothing.
-func previewUserEdit(ctx context.Context, s *server, in userEditRequest) (any, error) {
+func previewUserEdit(ctx context.Context, s *server, in userEditRequest) (changePreview, error) {
 	current, err := s.API.UserAccess(ctx, in.User)
 	if err != nil {
-		return nil, err
+		return changePreview{}, err
 	}
-	return describeConsequences(consequence.Predict(current, consequence.Patch(in.userPatch(s.now())), s.now())), nil
+
+	preview := s.predictChange(current, consequence.Patch(in.userPatch(s.now())))
+	isDemotion := current.User.Role == bus.Admin && in.Role != "" && in.Role != bus.Admin
+	if isDemotion && current.User.SignPub == s.API.Key() {
+		preview.Warnings = append(preview.Warnings, consequence.OwnDemotion+".")
+	}
+	return preview, nil
 }
 
 // editUser changes a user's role or expiry, like "unibusctl user set".
-func editUser(ctx context.Context, s *server, in userEditRequest) (bus.Change, error) {
-	return s.API.PatchUser(ctx, in.User, in.userPatch(s.now()))
+func editUser(ctx context.Context, s *server, in userEditRequest) (explainedChange, error) {
+	before, err := s.API.User(ctx, in.User)
+	if err != nil {
+		return explainedChange{}, err
+	}
+	patch := in.userPatch(s.now())
+	change, err := s.API.PatchUser(ctx, in.User, patch)
+	if err != nil {
+		return explainedChange{}, err
+	}
+
+	explained := explainChange(change)
+	if patch.Expires && stateOf(before.UserInfo, s.now()) == stateExpired {
+		explained.Notes = append(s.describeLockout(ctx, in.User), explained.Notes...)
+	}
+	return explained, nil
 }

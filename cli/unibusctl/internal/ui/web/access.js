@@ -2,7 +2,7 @@
 import { when } from "./dom.js";
 import { act } from "./call.js";
 import { ask, button, dangerButton, el, foreign, rowLink, showList, soft } from "./parts.js";
-import { change, consequences } from "./consequences.js";
+import { change, showPreview } from "./consequences.js";
 import { editPermissions, grantAccess } from "./grant.js";
 import { describeUse } from "./in_use.js";
 import { inviteButton } from "./invite.js";
@@ -132,11 +132,11 @@ export function showGrants(page, account, top) {
 function endAccess(grant, top) {
   const { handle, nkey: user, app_account: account } = grant;
   const preview = fixedPreview(async () => {
-    const [notes, use] = await Promise.all([act("preview", { user, account }), describeUse(grant, "will be closed")]);
+    const [effects, use] = await Promise.all([act("preview", { user, account }), describeUse(grant, "will be closed")]);
     return [
       isEverOwner(grant) && pinnedWarning("this user is an owner. Their open invites are cancelled, but any service's token that they have copied keeps working."),
       !top.admin && !grant.delegated && pinnedWarning("an admin or a single sign-on group gave this access, so only an admin can restore it."),
-      notes?.length > 0 && el("div", { class: "whole-row" }, consequences(notes)), use,
+      showPreview(effects), use,
     ];
   });
   ask({

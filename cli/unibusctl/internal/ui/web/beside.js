@@ -2,6 +2,7 @@
 import { el, put, cmd, ask, field, choice, hooks, doubt, suggest, sentence, when, size } from "./dom.js";
 import { act } from "./call.js";
 import { usernameSuggestions } from "./grant.js";
+import { describeRenewal, revealHookSecret } from "./webhooks.js";
 import { here } from "./here.js";
 import { memberLists } from "./members.js";
 import { previewMembership } from "./membership.js";
@@ -50,15 +51,13 @@ function hook(h) {
   const what = choice("what", { renew: "make a new secret", unhook: "revoke the hook" }, "renew");
   ask({
     title: h ? `${h.name}, a hook of ${room}` : "Add a webhook to " + room, yes: h ? "Change" : "Add",
-    text: h ? "If you make a new secret, the old one works for another hour. If you revoke the hook, it stops at once." : "A webhook lets an application publish to this room over HTTP. It grants no other access.",
+    text: h ? describeRenewal(h) + " If you revoke the hook, all its secrets stop working immediately and permanently." : "A webhook lets an application publish to this room over HTTP. It grants no other access.",
     fields: [h ? field("Change", what) : field("Name", el("input", { name: "name", required: true, autocomplete: "off" }))],
     act: async (form, out) => {
       const made = await act(h ? what.value : "hook", { room, name: h?.name ?? form.elements.name.value.trim() });
-      if (!made.url) return;
-      for (const f of form.querySelectorAll(".field, form > p")) f.remove();
-      if (h?.reads) out.replaceChildren(el("p", {}, "This is shown only now. Whoever has it can read this room:"), cmd(made.curl));
-      else out.replaceChildren(el("p", {}, "This is shown only now. Whoever has it can send messages here:"), cmd(made.curl), el("p", {}, "Use this URL only if the sender cannot set a header, because proxies may log its secret:"), cmd(made.url));
-      return true;
+      if (made.url) return revealHookSecret(form, out, made);
+      const warning = doubt(made);
+      if (warning) { out.replaceChildren(warning); return true; }
     },
   });
 }

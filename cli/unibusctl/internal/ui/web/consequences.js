@@ -2,11 +2,13 @@
 import { cmd, doubt, sentence } from "./dom.js";
 import { act } from "./call.js";
 import { el, foreign, plural } from "./parts.js";
-import { remark } from "./rights.js";
+import { pinnedWarning, pinWarnings } from "./preview.js";
 
+/** @import {Credential} from "./secrets.js" */
 /**
- * @typedef {{say: string, next?: string, warning?: boolean, step?: boolean, owner?: string, brief?: string}} Note see namedNote in
- *   named_notes.go; a step belongs to the warning before it
+ * @typedef {{notes: Note[] | null, warnings: string[]}} Preview see changePreview in consequences.go
+ * @typedef {{say: string, next?: string, warning?: boolean, step?: boolean, owner?: string, brief?: string,
+ *   credential?: Credential}} Note see namedNote in named_notes.go; a step belongs to the warning before it
  */
 
 /** With more credentials than this, their steps are folded away. */
@@ -29,8 +31,12 @@ const credentialsWarning = (total, isFolded) => el("p", { class: "still-valid" }
   el("b", {}, `Warning: ${plural(total, "credential")} that this user may know ${total === 1 ? "stays valid until you replace it" : "stay valid until you replace them"}.`),
   isFolded && " Select one to see its steps.");
 
-/** Returns the notes of a change, or false if it has none. @param {Note[] | null | undefined} notes */
-export function consequences(notes) {
+/**
+ * Returns the notes of a change, or false if it has none.
+ * @param {Note[] | null | undefined} notes
+ * @param {(credential: Credential) => unknown} [actionsFor] returns what to offer for a credential that stays valid
+ */
+export function consequences(notes, actionsFor) {
   if (!notes?.length) return false;
   /** @type {{note: Note, steps: Note[]}[]} */
   const items = [];
@@ -42,9 +48,10 @@ export function consequences(notes) {
   const total = ownersIn(notes).length;
   const isFolded = total > maxUnfolded && notes.some(note => note.step);
   return el("div", { class: "consequences" }, total > 0 && credentialsWarning(total, isFolded), items.map(({ note, steps }) => {
-    if (!steps.length) return el("div", {}, showNote(note));
+    const actions = note.credential && actionsFor?.(note.credential);
+    if (!steps.length) return el("div", {}, showNote(note), actions);
     const summary = el("summary", {}, showOwner(note.owner ?? ""), foreign(note.brief ?? ""));
-    return el("details", { open: !isFolded }, summary, el("p", {}, textOf(note)), steps.map(showNote));
+    return el("details", { open: !isFolded }, summary, el("p", {}, textOf(note)), steps.map(showNote), actions);
   }));
 }
 
@@ -58,14 +65,20 @@ export async function change(out, action, about) {
   return left.length > 0;
 }
 
+/** @param {Preview} preview */
+export const showPreview = ({ notes, warnings }) => [warnings.map(pinnedWarning), Boolean(notes?.length) && el("div", { class: "whole-row" }, consequences(notes))];
+
 /**
- * Returns an element that shows what a revoke would do, as soon as that is known. The revoke does not wait for it.
- * @param {{user: string}} about
+ * Returns an element that shows what revoking or suspending a user would do, as soon as that is known. A slow node must not
+ * hold up such a change, so its dialog doesn't wait for this, and has to name the kinds of consequence itself.
+ * @param {Promise<Preview>} request
  */
-export function previewRevoke(about) {
+export function previewLoss(request) {
   const box = el("div", { "aria-live": "polite" }, el("p", { class: "soft checking" }, "Checking for side effects…"));
-  act("preview", about).then(
-    notes => box.replaceChildren(...[consequences(notes) || []].flat()),
-    () => box.replaceChildren(remark("couldn't check for side effects. This user may know credentials that stay valid.", true)));
+  const failure = () => pinnedWarning("couldn't check for side effects. This user may know credentials that stay valid.");
+  request.then(showPreview, failure).then(content => {
+    box.replaceChildren(...el("div", {}, content).childNodes);
+    pinWarnings(box);
+  });
   return box;
 }

@@ -89,7 +89,7 @@ export function trouble(fault) {
 
 // hooks shows the hooks whose secrets a user still knows after a change took their
 // access, with the commands that replace these secrets.
-export const hooks = change => change?.hooks && el("div", {}, el("p", {}, "This user has seen the secrets of these hooks, and can still publish through them. Read tokens have stopped working. Run these commands to replace the secrets; the old ones stop working after an hour:"),
+export const hooks = change => change?.hooks && el("div", {}, el("p", {}, "This user has seen the secrets of these hooks, and can still publish through them. Read tokens have stopped working. Run these commands to replace the secrets; the old ones keep working for up to an hour:"),
   change.hooks.map(h => h.seen_only_old && !h.reads ? el("p", {}, `${h.name} has been renewed. Its old secret ends ${when(h.secrets[1].until)}.`) : cmd(`unibusctl hook renew ${h.room} ${h.name}`)));
 
 // doubt warns about a change that a node has not confirmed.

@@ -1,8 +1,8 @@
 // The people page. Admins see all users, and who is connected. Others see their own
 // access.
-import { $, el, put, cmd, lock, ask, trouble, hooks, when, size } from "./dom.js";
+import { $, el, put, cmd, lock, ask, trouble, sentence, when, size } from "./dom.js";
 import { act } from "./call.js";
-import { consequences, ownersIn, previewRevoke } from "./consequences.js";
+import { consequences, ownersIn, previewLoss } from "./consequences.js";
 import * as diagnosis from "./diagnosis.js";
 import { inviteButton } from "./invite.js";
 import { showOpenInvites } from "./open_invites.js";
@@ -10,8 +10,9 @@ import { hiddenSection, showList, userTabs } from "./parts.js";
 import { editUser } from "./roles.js";
 import { secretButtons } from "./secrets.js";
 import { describeTopics } from "./topics.js";
-import { lossOfAccess, secretsSection, userFacts } from "./user.js";
+import { hookSummary, lossOfAccess, secretsSection, titleOf, userFacts } from "./user.js";
 import { countUsers, nameOf, showUsers } from "./users.js";
+import { hookRevocation } from "./webhooks.js";
 
 let top, all, activity, one = "", detail, missing;
 let proof; // the last change: what was done to whom, and its result
@@ -63,7 +64,7 @@ function users() {
 
 function person() {
   const d = detail;
-  const box = el("aside", { id: "person", class: "person", "aria-label": one, hidden: !one, data: one ? { open: "" } : {} });
+  const box = el("aside", { id: "person", class: "person", "aria-label": d ? titleOf(d) : one, hidden: !one, data: one ? { open: "", ...(d?.hook && { hook: "" }) } : {} });
   if (one) {
     if (top.inspects) put(userTabs("people"));
     verdict();
@@ -74,22 +75,33 @@ function person() {
   if (proof) box.append(proven());
   else if (top.admin && d && d.status !== "revoked") box.append(el("div", { id: "acts", class: "row" },
     !d.hook && el("button", { id: "edit-user", class: "btn", onclick: () => editUser(detail) }, "Edit cluster role or login expiry"),
-    d.nkey !== top.nkey && [d.status === "suspended" ? el("button", { id: "resume", class: "btn", onclick: () => run("resume", one, detail.nkey) }, "Resume") : el("button", { id: "suspend", class: "btn", onclick: () => run("suspend", one, detail.nkey) }, "Suspend"),
+    d.nkey !== top.nkey && [d.status === "suspended" ? el("button", { id: "resume", class: "btn", onclick: () => run("resume", one, detail.nkey) }, "Resume") : !d.hook && el("button", { id: "suspend", class: "btn", onclick: suspend }, "Suspend"),
       el("button", { id: "revoke", class: "btn bad", onclick: revoke }, "Revoke")]));
   put(box);
   put(secretsSection(proof ? undefined : d, top.admin));
 }
 
 function verdict() {
-  put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, diagnosis.summary(detail?.handle ?? one, detail && lossOfAccess(detail)))));
+  put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, detail?.hook ? hookSummary(detail) : diagnosis.summary(detail?.handle ?? one, detail && lossOfAccess(detail)))));
+}
+
+function suspend() {
+  const who = one, key = detail.nkey;
+  ask({
+    title: `Suspend ${titleOf(detail)}?`, text: "This closes their connections, and blocks them until you resume them. Their login tokens, read tokens and open invites end permanently, and resuming doesn't bring those back.",
+    fields: [previewLoss(act("preview-suspend", { user: key }))],
+    yes: "Suspend " + titleOf(detail), bad: true, act: async () => { run("suspend", who, key); },
+  });
 }
 
 function revoke() {
-  const who = one, key = detail.nkey;
+  const who = one, key = detail.nkey, name = titleOf(detail);
   ask({
-    title: `Revoke ${who} permanently?`, text: "This closes their connections and ends all their access. Only suspending can be undone. Afterwards, you can replace, end or keep any secrets that they know.",
-    fields: [previewRevoke({ user: key })],
-    yes: "Revoke " + who, keep: "Keep", bad: true, act: async () => { run("revoke", who, key); },
+    title: `Revoke ${name} permanently?`, keep: "Keep", bad: true, act: async () => { run("revoke", who, key); },
+    ...(detail.hook ? { text: hookRevocation, yes: "Revoke" } : {
+      text: "This closes their connections and ends all their access, including their tokens and open invites. You can't resume them afterwards, but you can replace, end or keep any secrets that they know.",
+      fields: [previewLoss(act("preview", { user: key }))], yes: "Revoke " + name,
+    }),
   });
 }
 
@@ -136,14 +148,15 @@ function proven() {
     !c && silent.size ? "A node that does not answer may use the old permissions for up to 10 s." :
     !c ? "Every auth service gets the change" + (what === "resume" ? "." : ", and closes the user's connections.") :
     what === "resume" ? "" : "Connections to nodes that have not confirmed the change may still be open." + (again(what) ? " This page will check again when all nodes are reachable." : "");
-  const knowsSecrets = what === "revoke" && c?.undecided > 0;
-  const out = el("div", { id: "acts", role: "status" }, el("h2", {}, !c ? `${doing[what]} ${who}` : `${who} ${done[what]}${sure ? (knowsSecrets ? ", but knows secrets that still work." : ".") : silent.size ? `, but ${[...silent].join(" and ")} ${silent.size > 1 ? "are" : "is"} unreachable.` : ", but not every service has confirmed it."}`),
+  const knowsSecrets = what === "revoke" && c?.undecided > 0, isLockedOut = what === "resume" && c?.notes?.length > 0;
+  const name = detail?.nkey === key ? titleOf(detail) : who, subject = detail?.hook ? sentence(name).slice(0, -1) : name;
+  const out = el("div", { id: "acts", role: "status" }, el("h2", {}, !c ? `${doing[what]} ${name}` : `${subject} ${isLockedOut ? "is resumed" : done[what]}${sure ? (knowsSecrets ? ", but knows secrets that still work." : isLockedOut ? ", but may still be locked out." : ".") : silent.size ? `, but ${[...silent].join(" and ")} ${silent.size > 1 ? "are" : "is"} unreachable.` : ", but not every service has confirmed it."}`),
     el("p", {}, state),
     c?.kept && el("p", {}, "An admin replaced their key, which is not revoked."),
     knowsSecrets && secretButtons({ handle: who, nkey: key }, true, () => { proof = undefined; person(); }),
-    hooks(c), consequences(c?.notes),
+    consequences(c?.notes),
     el("div", { class: "bus proof" }, stations), el("ul", { class: "steps" }, steps.map(([what, how]) => el("li", {}, el("span", {}, what), el("span", {}, how)))),
-    c && el("div", { class: "row" }, !sure && el("button", { class: "btn", onclick: () => run(what, who, key) }, "Retry"), el("button", { id: "back", class: "btn", onclick: () => { proof = undefined; person(); } }, c.hooks || ownersIn(c.notes).length ? "Show what is left to replace" : "Done")));
+    c && el("div", { class: "row" }, !sure && el("button", { class: "btn", onclick: () => run(what, who, key) }, "Retry"), el("button", { id: "back", class: "btn", onclick: () => { proof = undefined; person(); } }, ownersIn(c.notes).length ? "Show what is left to replace" : "Done")));
   $(".proof", out).style.setProperty("--stations", top.names.length || 1);
   return out;
 }

@@ -16,6 +16,15 @@ addEventListener("submit", e => {
   awaited.add(loading);
 }, { capture: true });
 
+/** Moves a preview's pinned warnings next to its dialog's buttons, and reports whether there are any. @param {HTMLElement} preview */
+export function pinWarnings(preview) {
+  const warnings = preview.querySelectorAll(".pinned");
+  const buttons = preview.closest("form")?.querySelector(":scope > .row");
+  buttons?.querySelector(".pins")?.remove();
+  if (warnings.length) buttons?.prepend(el("div", { class: "pins", role: "group", "aria-label": "Warnings", tabIndex: 0 }, ...warnings));
+  return warnings.length > 0;
+}
+
 /**
  * Returns an element that shows the result of render, and the functions that update it. A late result is dropped.
  * Any pinned warnings in the result appear next to the dialog's buttons, where they can't scroll out of view. If the
@@ -37,12 +46,8 @@ export function livePreview(id, render) {
     element.removeAttribute("aria-busy");
     element.replaceChildren(...el("div", {}, content).childNodes);
 
-    const form = element.closest("form");
-    const warnings = element.querySelectorAll(".pinned");
-    const buttons = form?.querySelector(":scope > .row");
-    buttons?.querySelector(".pins")?.remove();
-    if (warnings.length) buttons?.prepend(el("div", { class: "pins", role: "group", "aria-label": "Warnings", tabIndex: 0 }, ...warnings));
-    if (awaited.delete(element) && !warnings.length && element.closest("dialog[open]")) form?.requestSubmit();
+    const hasWarnings = pinWarnings(element);
+    if (awaited.delete(element) && !hasWarnings && element.closest("dialog[open]")) element.closest("form")?.requestSubmit();
   }
 
   function refreshSoon() {

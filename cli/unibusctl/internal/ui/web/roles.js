@@ -1,7 +1,7 @@
 // The form that changes a user's role in the cluster, and when all their access expires.
 import { choice, field, when } from "./dom.js";
 import { act } from "./call.js";
-import { change, consequences } from "./consequences.js";
+import { change, showPreview } from "./consequences.js";
 import { expiryField } from "./expiry.js";
 import { ask, el } from "./parts.js";
 import { showFault, showPeriods } from "./periods.js";
@@ -39,8 +39,8 @@ export function editUser(user) {
     const isChanged = role.value !== user.role || end !== user.expires_at;
     return [
       side("Before", showRole(user.role, user.expires_at)), side("After", showRole(role.value, end)),
-      isChanged && end && pinnedWarning(`at the expiry, ${user.handle} loses all access, not just this role.`),
-      isChanged && await act("preview-user", read()).then(notes => notes?.length > 0 && el("div", { class: "whole-row" }, consequences(notes)), showFault),
+      isChanged && end && pinnedWarning(`at the expiry, ${user.handle} loses all access, not just this role. Their login tokens then end permanently.`),
+      isChanged && await act("preview-user", read()).then(showPreview, showFault),
     ];
   });
   preview.follow(role, expiry.element);

@@ -10,6 +10,7 @@ import { fixedPreview, livePreview } from "./preview.js";
 import { remark } from "./rights.js";
 import { byAge, byTime } from "./sorting.js";
 import { owns } from "./standing.js";
+import { userStateOf } from "./status.js";
 
 /** @import {Access} from "./access.js" */
 /** @import {Column, Top} from "./parts.js" */
@@ -62,7 +63,15 @@ export function showTokens({ tokens, grants, use }, account, top) {
     !t.successor && mayCreateFor(t) && !isOthersPersonal(t) && button("rotate-" + t.id, "Rotate", () => rotateToken(t), "small"), " ",
     dangerButton("revoke-" + t.id, "Revoke", () => revokeToken(t)),
   ];
-  if (tokens.some(mayRevoke)) columns.push({ title: "", class: "acts", cell: t => mayRevoke(t) && !t.ended && actions(t) });
+  /** @param {{nkey: string, app_account?: string}} login */
+  const accessOf = login => `${login.nkey} ${login.app_account}`;
+  const withToken = new Set(tokens.filter(t => !t.ended && !t.leaf_node).map(accessOf));
+  const lockedOut = new Set(holders.filter(g => userStateOf(g) === "active" && !withToken.has(accessOf(g))).map(accessOf));
+  /** Its user has access again after a suspension or expiry, but no working token. @param {Token} t */
+  const needsReplacing = t => t.ended === "access interrupted" && !t.leaf_node && lockedOut.has(accessOf(t)) && !isOthersPersonal(t);
+  /** @param {Token} t */
+  const buttonsOf = t => t.ended ? needsReplacing(t) && button("replace-" + t.id, "Replace", () => replaceToken(t), "small") : mayRevoke(t) && actions(t);
+  if (tokens.some(mayRevoke)) columns.push({ title: "", class: "acts", cell: buttonsOf });
   showList({
     id: "tokens", title: "Login tokens", rows: tokens, columns, words: t => `${t.handle} ${t.name ?? ""} ${t.id} ${t.ended ?? ""}`,
     below: use && !use.complete && remark("Not every node answered, so tokens may have more open connections than shown."),
@@ -104,11 +113,20 @@ function createToken(account, top) {
   });
 }
 
+/** Creates a token with the user, account and name of one that has ended. @param {Token} token */
+function replaceToken({ nkey: user, handle, app_account: account, name, id }) {
+  ask({
+    title: `Replace the token ${name ?? id} of ${handle}`, yes: "Create token", fields: [lifetimeField("Expires")],
+    text: `The old token stays invalid. This creates a new one for ${account}, which you have to give to the application.`,
+    act: async (form, out) => revealToken(form, out, await act("token", { account, user, text: name, ...lifetime(valueOf(form, "hours")) })),
+  });
+}
+
 /** How long a rotated token keeps working, by the number of hours. */
 const overlaps = { 0: "no longer", 1: "1 hour", 24: "1 day", 168: "7 days" };
 
 /** @param {Token} token */
-function rotateToken(token) {
+export function rotateToken(token) {
   const title = `Rotate the token ${token.name ?? token.id} of ${token.handle}`;
   if (token.leaf_node) {
     ask({
@@ -136,7 +154,7 @@ function rotateToken(token) {
 }
 
 /** @param {Token} token */
-function revokeToken(token) {
+export function revokeToken(token) {
   ask({
     title: `Revoke the token ${token.name ?? token.id} of ${token.handle} permanently?`,
     text: "This closes the connections that use it." + (token.last_used ? ` It was last used ${when(token.last_used)}.` : ""),
