@@ -394,6 +394,10 @@ func (s *peopleSuite) checkPrompts(t *testing.T) {
 	s.wantAtTerminal(t, ivy, "user set ivy --role auditor", "n", 1, "you are giving up your own admin role")
 	s.wantAtTerminal(t, s.alice, "invite withdraw "+invite.ID, "n", 1, "up to 5 hosts named app-*", "no new or rebuilt host can join")
 
+	s.runAs(t, s.alice, "account", "grant", "shop", "bob", "--owner", "--expires", "never")
+	s.runAs(t, s.bob, "invite", "create", "shop-carol", "--account", "shop", "--read-only")
+	s.wantAtTerminal(t, s.alice, "account grant shop bob --full", "n", 1, "Ends permanently: their invite", "take the ownership")
+
 	s.runAs(t, s.alice, "hook", "create", "alerts", "twice")
 	s.wantAtTerminal(t, s.alice, "hook renew alerts twice", "", 0, "The previous secret expires at", "![y/N]")
 	s.wantAtTerminal(t, s.alice, "hook renew alerts twice", "n", 1, "has already been renewed", "!ubh_")

@@ -39,13 +39,14 @@ func previewGrant(ctx context.Context, s *server, in grantRequest) (any, error) 
 	if err != nil {
 		return nil, err
 	}
-	comparison, err := compareAccess(s.API.PreviewGrant(ctx, in.Account, in.User, change))
+	preview, err := s.API.PreviewGrant(ctx, in.Account, in.User, change)
+	comparison, err := compareAccess(preview, err)
 	if err != nil || change.Rights == nil {
 		return comparison, err
 	}
 
 	comparison.Warnings = append(comparison.Warnings, s.checkPresetTargets(ctx, *change.Rights, in.Account)...)
-	switch wasOwner, isOwner := isEverOwner(comparison.Before), isEverOwner(comparison.After); {
+	switch wasOwner, isOwner := consequence.IsEverOwner(preview.Before), consequence.IsEverOwner(preview.After); {
 	case isOwner && !wasOwner:
 		comparison.Warnings = append(comparison.Warnings, "an owner can give anyone access to the account, including what "+
 			"other accounts share with it, and can create services whose tokens outlast their ownership.")
@@ -54,10 +55,6 @@ func previewGrant(ctx context.Context, s *server, in grantRequest) (any, error) 
 			"open invites. Any service's token that they have copied keeps working until you rotate it.")
 	}
 	return comparison, nil
-}
-
-func isEverOwner(periods []periodView) bool {
-	return slices.ContainsFunc(periods, func(p periodView) bool { return p.Rights != nil && p.Rights.Owner })
 }
 
 // previewMember returns what adding a member to a room, or changing their role, would do. It changes nothing.

@@ -1,6 +1,7 @@
 package consequence
 
 import (
+	"slices"
 	"strings"
 	"time"
 
@@ -44,6 +45,11 @@ func EarlierEnd(preview bus.AccessPreview) *time.Time {
 		return nil
 	}
 	return newEnd
+}
+
+// IsEverOwner reports whether the user owns the account in any of the periods of a preview.
+func IsEverOwner(periods []bus.AccessPeriod) bool {
+	return slices.ContainsFunc(periods, func(p bus.AccessPeriod) bool { return p.Rights != nil && p.Rights.Owner })
 }
 
 // OwnDemotion is the warning for an admin who is about to give up that role.

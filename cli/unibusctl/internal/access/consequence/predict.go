@@ -69,6 +69,18 @@ func RevokeAccount(account bus.AppAccount) Edit {
 	}
 }
 
+// DropOwnership returns the Edit that makes an owner of account an ordinary user of it.
+func DropOwnership(account bus.AppAccount) Edit {
+	return func(a *bus.UserAccess) {
+		a.Grants = slices.Clone(a.Grants)
+		for i := range a.Grants {
+			if a.Grants[i].Account == account {
+				a.Grants[i].Owner = false
+			}
+		}
+	}
+}
+
 // FollowGroups returns the Edit that simulates "account grant --follow-groups", as far as it can end access: a single
 // sign-on user loses their grant for account, unless one of their groups gives them the account.
 func FollowGroups(account bus.AppAccount) Edit {

@@ -72,12 +72,19 @@ func (o accountGrantOptions) confirm(ctx context.Context, a *cmdutil.App) error 
 	}
 
 	// --expires alone says that the access ends. With permission flags, it usually means that only those do.
-	if o.expires == nil || o.change.Rights == nil || !cmdutil.IsAttended(a) {
+	if o.change.Rights == nil || !cmdutil.IsAttended(a) {
 		return nil
 	}
 	preview, _ := o.preview(ctx, a) // the change reports its own errors
+	if consequence.IsEverOwner(preview.Before) && !consequence.IsEverOwner(preview.After) {
+		question := fmt.Sprintf("take the ownership of account %s away from %s?", o.account, preview.Handle)
+		if err := confirmEndedCredentials(ctx, a, o.user, consequence.DropOwnership(o.account), question); err != nil {
+			return err
+		}
+	}
+
 	newEnd := consequence.EarlierEnd(preview)
-	if newEnd == nil {
+	if o.expires == nil || newEnd == nil {
 		return nil
 	}
 	warning := fmt.Sprintf("%s won't get their present permissions back. At %s, they lose all access to account %s, and their "+
