@@ -71,6 +71,7 @@ func (s *Snapshot) withAccessRecords(records accessRecords) *Snapshot {
 	}
 
 	updated := *s
+	updated.users = nil
 	updated.Parts = slices.Clone(s.Parts)
 	for _, name := range accessParts {
 		part := updated.Part(name)

@@ -368,8 +368,11 @@ func (p *restorePlan) planUsers(snap *Snapshot, live recordSet, revokedKeys map[
 	// In a copy of the backup's records, revoke the users that the operator wants revoked.
 	savedRecords := slices.Clone(snap.Part(PartUsers).Records)
 	for i, r := range savedRecords {
-		if u, err := valueOrZero(access.DecodeUser(r)); err == nil && revokedKeys[r.Key] && u.Status != bus.Revoked {
-			savedRecords[i] = revokedRecord(r, &u, now)
+		if !revokedKeys[r.Key] {
+			continue
+		}
+		if u, err := access.DecodeUser(r); err == nil && u.Status != bus.Revoked {
+			savedRecords[i] = revokedRecord(r, u, now)
 		}
 	}
 

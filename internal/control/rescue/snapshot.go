@@ -58,6 +58,8 @@ type Snapshot struct {
 	Parts []Part
 	// Differences lists the records that one replica had lost, but others still had.
 	Differences []replica.Difference
+
+	users *access.Table // see Users
 }
 
 // Part returns the part with that name, or nil.
@@ -390,13 +392,16 @@ func (s *Snapshot) KeysToRevoke(user string) ([]bus.UserKey, error) {
 	return append(state.RelatedKeys(lineage), lineage.Last), nil // Last is the newest key that the revocation covers
 }
 
-// Users returns an access.State that contains only the snapshot's users, as of the snapshot's time.
+// Users returns an access.State that contains only the snapshot's users, as of the snapshot's time. Only the first call
+// decodes their records, so those must not change afterwards. It isn't safe for concurrent use.
 func (s *Snapshot) Users() access.State {
-	t := access.NewTable(access.Keep{})
-	for _, r := range s.Part(PartUsers).Records {
-		t.Put(r)
+	if s.users == nil {
+		s.users = access.NewTable(access.Keep{})
+		for _, r := range s.Part(PartUsers).Records {
+			s.users.Put(r)
+		}
 	}
-	return t.At(s.At, s.Level)
+	return s.users.At(s.At, s.Level)
 }
 
 // ReadableAt returns a bus.Conflict error if the snapshot's storage format level is higher than level. Some services of

@@ -199,10 +199,12 @@ func RestoreInto(ctx context.Context, a *cmdutil.App, live *admin.Live, rooms *b
 	}
 
 	// The caller has warned about what the backup shows. A running cluster may know of more people who have left.
-	warnedOf := r.KnownTokens(o, a.Now())
-	cmdutil.WarnOfKnownTokens(a, slices.DeleteFunc(r.KnownTokens(o, a.Now(), live.View.State()), func(t rescue.RestoredToken) bool {
-		return slices.ContainsFunc(warnedOf, func(other rescue.RestoredToken) bool { return other.ID == t.ID })
-	}))
+	isWarnedOf := map[string]bool{}
+	for _, t := range r.KnownTokens(o, a.Now()) {
+		isWarnedOf[t.ID] = true
+	}
+	known := r.KnownTokens(o, a.Now(), live.View.State())
+	cmdutil.WarnOfKnownTokens(a, slices.DeleteFunc(known, func(t rescue.RestoredToken) bool { return isWarnedOf[t.ID] }))
 
 	if err := backup.RememberIgnored(ctx, live.Conn, o); err != nil {
 		return backup.Report{}, err

@@ -81,9 +81,11 @@ func whoKnowsTokens(records access.State, isSelected func(access.Person) bool) m
 
 // markKnownTokens sets KnownTo in each of tokens that is among known.
 func markKnownTokens(tokens, known []rescue.RestoredToken) {
+	knownTo := map[string]bus.Handle{}
 	for _, k := range known {
-		if i := slices.IndexFunc(tokens, func(t rescue.RestoredToken) bool { return t.ID == k.ID }); i >= 0 {
-			tokens[i].KnownTo = k.KnownTo
-		}
+		knownTo[k.ID] = k.KnownTo
+	}
+	for i, t := range tokens {
+		tokens[i].KnownTo = cmp.Or(knownTo[t.ID], t.KnownTo)
 	}
 }
