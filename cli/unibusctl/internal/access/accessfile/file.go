@@ -338,15 +338,6 @@ func requiresValue(path []string) bool {
 	return len(path) == 5 // settings such as rooms.ROOM.hooks.HOOK.expires
 }
 
-// Bytes returns the file as YAML. Parse reads the same values from it.
-func (f File) Bytes() ([]byte, error) {
-	var b bytes.Buffer
-	e := yaml.NewEncoder(&b)
-	e.SetIndent(2)
-	err := errors.Join(e.Encode(f), e.Close())
-	return b.Bytes(), err
-}
-
 // Text is a string that must survive a YAML round trip exactly, including whitespace.
 type Text string
 
