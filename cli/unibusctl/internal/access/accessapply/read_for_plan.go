@@ -35,6 +35,9 @@ func (a *applier) readState(ctx context.Context) (accessplan.State, error) {
 			return state, err
 		}
 	}
+	if state.NeedsFormerNames(a.file) { // for this, a node reads the reservation of every username from the stream
+		state.FormerNames, _ = a.cluster.FormerNames(ctx) // best effort: the cluster itself rejects former names later
+	}
 	if state.NeedsTokens(a.file) {
 		if err := readTokens(ctx, &state, a.Grants); err != nil {
 			return state, err
@@ -78,11 +81,7 @@ func (a *applier) readLists(ctx context.Context) (accessplan.State, error) {
 			return readRooms(ctx, &s, a.cluster, append(slices.Clip(a.rooms), a.file.Tests.Rooms()...))
 		},
 		func() error { return readWorkloads(ctx, &s, a.Workloads) },
-		func() error {
-			s.FormerNames, _ = a.cluster.FormerNames(ctx) // best effort: the cluster itself rejects former names later
-			readDeclaredAccounts(ctx, &s, a.Grants, a.file)
-			return nil
-		},
+		func() error { readDeclaredAccounts(ctx, &s, a.Grants, a.file); return nil },
 	)
 	if err == nil {
 		a.lastGrants = grantSnapshot{revision, s.Grants, s.EndedGrants}

@@ -47,7 +47,8 @@ func readDeclaredAccounts(ctx context.Context, s *accessplan.State, from accessp
 		return
 	}
 
-	list, err := from.AppAccounts(ctx, bus.AppAccountQuery{Account: s.Account})
+	// Only the file's tests depend on an account's streams and wildcard setting.
+	list, err := from.AppAccounts(ctx, bus.AppAccountQuery{Account: s.Account, SkipUsage: !f.Tests.MentionAccounts()})
 	if err != nil {
 		// Leave the accounts unknown. The cluster checks each grant again, and unresponsive servers must not keep a
 		// file from taking access away.

@@ -45,11 +45,15 @@ func (p *planner) recordChange(subject string, change bus.PlannedChange) {
 
 // recordStepEffects records what each step does to each user, from the step's preview.
 func (p *planner) recordStepEffects() {
+	callerKey := p.existingUsers[p.Caller].SignPub
 	isReplaced := map[workloadKey]bool{}
 	for i := range p.steps {
 		step := &p.steps[i]
 		for _, previewed := range step.preview.Effects {
 			effect := p.effectOf(previewed)
+			if previewed.User.SignPub == callerKey {
+				step.callerAfter = new(previewed.User)
+			}
 
 			// The preview doesn't include the steps that revoke or replace a workload login. A later step must not be
 			// said to end such a login.
@@ -63,6 +67,7 @@ func (p *planner) recordStepEffects() {
 				p.changedGrants[grantKey{d.Account, effect.User}] = d.After
 			}
 		}
+		step.preview.Effects = nil // they take about 1 KB each
 		isReplaced[step.replacesWorkload] = true
 	}
 }

@@ -34,10 +34,8 @@ func (p *planner) findForbiddenSteps() {
 			step.isForbidden = true
 			p.forbiddenSteps = append(p.forbiddenSteps, fmt.Sprintf("%s (%s)", step.Description, reason))
 		}
-		for _, effect := range step.preview.Effects {
-			if effect.User.SignPub == caller.SignPub {
-				caller = effect.User
-			}
+		if step.callerAfter != nil {
+			caller = *step.callerAfter
 		}
 	}
 }

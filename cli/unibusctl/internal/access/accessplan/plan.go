@@ -195,7 +195,9 @@ type phasedStep struct {
 
 	// change is the step's request, if it changes a user, a membership, a grant or single sign-on, or creates a room.
 	change  *bus.PlannedChange
-	preview bus.ChangePreview // what the cluster says that change would do
+	preview bus.ChangePreview // what the cluster says that change would do; recordStepEffects consumes its Effects
+
+	callerAfter *bus.UserInfo // the caller after the step, if the step concerns them
 
 	wantedGrant         *bus.GrantInfo    // the grant that the step sets, if any
 	delegation          *rules.Delegation // what a step without a change grants
@@ -247,6 +249,7 @@ func (ph phase) concurrency() int {
 // A valid file can still yield a plan that may be shown but not applied. Plan.Refusal or Plan.Obstacle then says why.
 func MakePlan(f accessfile.File, s State, o Options) (Plan, error) {
 	p := draftPlan(f, s, o)
+	leftAlone := p.stepsPruneWouldAdd() // before the preview, so that a large plan doesn't hold both in memory
 	if err := p.checkSteps(); err != nil {
 		return Plan{}, err
 	}
@@ -268,7 +271,7 @@ func MakePlan(f accessfile.File, s State, o Options) (Plan, error) {
 	//   - LeftAlone: the further steps that --prune would take.
 	plan := Plan{
 		Notes: p.notes, LosingAccess: p.lockedOut, AwaitsInvitee: p.awaitsInvitee, ManualFixes: p.manualFixes, Refusal: p.refusal,
-		LeftAlone: p.stepsPruneWouldAdd(), Unnamed: notInFile, Obstacle: p.obstacle, Warnings: p.warnings, State: s,
+		LeftAlone: leftAlone, Unnamed: notInFile, Obstacle: p.obstacle, Warnings: p.warnings, State: s,
 	}
 
 	// If some rooms' queues couldn't be read, say so. The steps can be applied, but may not be all that is needed.
@@ -280,6 +283,7 @@ func MakePlan(f accessfile.File, s State, o Options) (Plan, error) {
 	p.combineUserAdditions()
 
 	// Export the steps. Those of one phase form a stage, and may run concurrently.
+	plan.Steps = slices.Grow(plan.Steps, len(p.steps))
 	for _, step := range p.steps {
 		step.Stage = int(step.phase)
 		step.Concurrency = step.concurrency()

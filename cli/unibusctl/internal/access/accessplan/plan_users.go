@@ -262,12 +262,14 @@ func (p *planner) noteUnknownUser(username bus.Handle, want accessfile.User) {
 
 	// Suggest a similar name among the users that the file doesn't list.
 	var candidates []string
-	for other := range p.existingUsers {
-		if _, isInFile := p.file.Users[other]; !isInFile {
-			candidates = append(candidates, string(other))
+	if len(p.notes) < maxExplainedProblems {
+		for other := range p.existingUsers {
+			if _, isInFile := p.file.Users[other]; !isInFile {
+				candidates = append(candidates, string(other))
+			}
 		}
+		slices.Sort(candidates)
 	}
-	slices.Sort(candidates)
 	p.addNote("nobody is %s by the entry of %s: there is no such user%s", want.Status, username, wording.DidYouMean(string(username), candidates))
 }
 

@@ -11,6 +11,19 @@ import (
 	"unibus.internal/internal/control/change"
 )
 
+func TestFormerNamesAreNeededOnlyForUnknownUsers(t *testing.T) {
+	for text, want := range map[string]bool{
+		"users: {root: {}}":                            false,
+		"users: {root: {}, newcomer: {}}":              true,
+		"sso: {issuer: https://id.example, client: c}": true,
+	} {
+		f, err := accessfile.Parse(strings.NewReader(text))
+		if got := newShop().NeedsFormerNames(f); err != nil || got != want {
+			t.Errorf("%s: got %t and %v, want %t", text, got, err, want)
+		}
+	}
+}
+
 // BenchmarkPlanNewUsers plans and previews a file of new services. The time per user must not grow with their number.
 func BenchmarkPlanNewUsers(b *testing.B) {
 	for _, userCount := range []int{5_000, 50_000} {

@@ -18,8 +18,8 @@ type State struct {
 	Rooms       []bus.RoomDetail // rooms with their present and invited members
 	Invites     []bus.InviteInfo
 	Hooks       []bus.HookInfo
-	FormerNames []bus.FormerName
-	SSO         bus.SSOSettings // the single sign-on settings; read only if the plan depends on them
+	FormerNames []bus.FormerName // may be unread, unless NeedsFormerNames
+	SSO         bus.SSOSettings  // the single sign-on settings; read only if the plan depends on them
 	Grants      []bus.GrantInfo
 	Tokens      []bus.LoginTokenInfo // may be unread, unless NeedsTokens
 	Issuers     []bus.IssuerInfo
@@ -56,6 +56,18 @@ func (s State) NeedsTokens(f accessfile.File) bool {
 		isMachine, isStated := accessfile.SettingOrDefault(f, entry.Machine, false)
 		return u.Machine && u.Status != bus.Revoked && isInFile && isStated && !isMachine
 	})
+}
+
+// NeedsFormerNames reports whether the plan for f depends on s.FormerNames, because f has a username that no user has now,
+// or may change the identity provider.
+func (s State) NeedsFormerNames(f accessfile.File) bool {
+	existing := map[bus.Handle]bool{}
+	for _, u := range s.Users {
+		if _, isInFile := f.Users[u.Handle]; isInFile {
+			existing[u.Handle] = true
+		}
+	}
+	return len(existing) < len(f.Users) || changedSSO(f, s) != nil
 }
 
 // hasAccess reports whether a user has access now.
