@@ -30,6 +30,10 @@ import (
 var version string // set by the linker
 
 func main() {
+	if os.Getenv("GOMEMLIMIT") == "" {
+		limitMemory()
+	}
+
 	ctx := context.Background()
 	if !signal.Ignored(syscall.SIGHUP) { // with nohup the command continues
 		// SIGHUP means that the terminal was closed. The shell and the kernel may both send it, so never restore its
