@@ -78,13 +78,7 @@ func verifyStream(ctx context.Context, nc *nats.Conn, source auditStream, signer
 	if info.Config.FirstSeq > 1 {
 		v.addFinding(0, "", 0, "the stream was created with %d as its first sequence", info.Config.FirstSeq)
 	}
-	// A stream that drops its oldest messages stays almost full. So if its first messages are gone while it is less
-	// than half full, somebody has removed them.
-	if info.State.FirstSeq > 1 && info.State.Bytes < uint64(info.Config.MaxBytes)/2 {
-		v.addFinding(0, "", 0,
-			"the stream begins at sequence %d and holds %d of %d bytes: somebody removed the oldest messages; the stream was not full",
-			info.State.FirstSeq, info.State.Bytes, info.Config.MaxBytes)
-	}
+	v.checkBeginning(info)
 	if info.State.Msgs == 0 {
 		return v.finish(), nil
 	}
@@ -178,6 +172,26 @@ func (v *verifier) checkRetention(info *jetstream.StreamInfo) {
 	if shortfall > 0 {
 		v.addFinding(0, "", 0, "the oldest entry is %s old: the stream should keep all entries for %s, and has dropped some earlier",
 			(promised - shortfall).Round(time.Second), promised)
+	}
+}
+
+// minRecreatedSeq is less than the first sequence of a stream that was recreated empty, which is the Unix time in
+// milliseconds. No stream reaches it by being written to.
+const minRecreatedSeq = 1e12
+
+// checkBeginning adds a finding if the stream's first messages are gone while it is less than half full. A stream that
+// drops its oldest messages stays almost full.
+func (v *verifier) checkBeginning(info *jetstream.StreamInfo) {
+	first := info.State.FirstSeq
+	switch {
+	case first <= 1, info.State.Bytes >= uint64(info.Config.MaxBytes)/2: // nothing is gone, or it may have been dropped
+	case first >= minRecreatedSeq: // still a finding, because an operator could erase the log this way
+		v.addFinding(0, "", 0, "the stream was lost, and recreated empty at %s: earlier entries are missing, even if a restore has "+
+			"brought back those in a backup", time.UnixMilli(int64(first)).UTC().Format(time.RFC3339))
+	default:
+		v.addFinding(0, "", 0,
+			"the stream begins at sequence %d and holds %d of %d bytes: somebody removed the oldest messages; the stream was not full",
+			first, info.State.Bytes, info.Config.MaxBytes)
 	}
 }
 
