@@ -35,7 +35,9 @@ type Rollout struct {
 // result's Refusal says why.
 func New(ctx context.Context, g *gate.Gate, driver Driver) (r *Rollout, err error) {
 	r = &Rollout{Gate: g, Repeat: "unibusctl cluster apply", driver: driver}
-	if r.facts, err = r.gatherFacts(ctx); err != nil {
+	records := &sharedRecords{openLive: g.Live}
+	defer records.close()
+	if r.facts, err = r.gatherFacts(ctx, records); err != nil {
 		return nil, cmp.Or(r.facts.Refusal, err) // prefer the refusal: outdated keys would explain a failed login
 	}
 
@@ -53,7 +55,7 @@ func New(ctx context.Context, g *gate.Gate, driver Driver) (r *Rollout, err erro
 	case r.facts.preset != nil:
 		r.Refusal = r.checkStagedAccounts(ctx)
 	default:
-		r.Refusal = r.checkNewAccounts(ctx)
+		r.Refusal = r.checkNewAccounts(ctx, records)
 	}
 	return r, nil
 }

@@ -40,7 +40,7 @@ func (f clusterFacts) hasQuorum() bool {
 }
 
 // gatherFacts collects everything that a plan needs to know from the nodes and their servers. It changes nothing.
-func (r *Rollout) gatherFacts(ctx context.Context) (facts clusterFacts, err error) {
+func (r *Rollout) gatherFacts(ctx context.Context, records *sharedRecords) (facts clusterFacts, err error) {
 	facts.inventory = r.Cluster
 	if facts.Facts, err = r.driver.Facts(ctx); err != nil {
 		return facts, err
@@ -70,7 +70,7 @@ func (r *Rollout) gatherFacts(ctx context.Context) (facts clusterFacts, err erro
 		return facts, nil
 	}
 
-	if err := r.askServers(ctx, &facts); err != nil {
+	if err := r.askServers(ctx, records, &facts); err != nil {
 		return facts, bus.E(bus.CodeOf(err), "cannot read the cluster's running configuration: %w", err).
 			WithHint("unibusctl cluster status. If an edit of nats.conf, or of local.conf on the nodes, has stopped the servers, " +
 				"undo it and run this again. " +
@@ -107,12 +107,11 @@ func (r *Rollout) examineReadiness(ctx context.Context, n NodeFacts) NodeFacts {
 
 // askServers fills in the facts that come from the running cluster: its storage format level, members, application
 // accounts, and each server's number of clients.
-func (r *Rollout) askServers(ctx context.Context, f *clusterFacts) error {
-	live, err := r.Live(ctx, r.Reach)
+func (r *Rollout) askServers(ctx context.Context, records *sharedRecords, f *clusterFacts) error {
+	live, err := records.open(ctx, r.Reach)
 	if err != nil {
 		return err
 	}
-	defer live.Close()
 	f.level = live.View.Level()
 	f.sites = SiteNames(live.View.State())
 	f.members, _ = live.View.Nodes(ctx) // on error, members stays nil: the servers may not know a dead node's name

@@ -61,13 +61,13 @@ func checkLoadedAccounts(ctx context.Context, open doctor.OpenLiveFunc, reach no
 }
 
 // checkNewAccounts returns an error if old credentials would open an account that the inventory adds.
-func (r *Rollout) checkNewAccounts(ctx context.Context) error {
+func (r *Rollout) checkNewAccounts(ctx context.Context, records *sharedRecords) error {
 	existing := accountNames(r.facts.accounts)
 	if r.facts.isClusterDown {
 		existing = r.facts.InstalledAccounts
 	}
 
-	check := leftovers.Check{Open: r.Live, Reach: r.Reach, Kept: r.facts.KeptAccess}
+	check := leftovers.Check{Open: records.open, Reach: r.Reach, Kept: r.facts.KeptAccess}
 	for _, n := range r.facts.Nodes {
 		check.Stored = append(check.Stored, n.Streams...)
 	}
