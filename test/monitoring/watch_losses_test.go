@@ -56,14 +56,14 @@ func TestLossesRaiseAlerts(t *testing.T) {
 	m.checkLossCommands(t)
 
 	streams, _ := m.appStreams(t, 1)
-	program.addConsumerOn(streams["BUSY"].Leader, "JOBS", "single")
+	single := program.addConsumerOn(streams["BUSY"].Leader, "JOBS")
 	cluster.WaitFor(t, time.Minute, "that consumer to be read", func() error {
-		return p.checkAnswers(`count(unibus_app_consumer_pending{consumer="single"}) == 3`)
+		return p.checkAnswers(`count(unibus_app_consumer_pending{consumer="` + single + `"}) == 3`)
 	})
 	m.Kill(slices.IndexFunc(m.Nodes(), func(i int) bool { return m.Node(i) == streams["BUSY"].Leader }) + 1)
 	p.waitForAlerts(t,
 		`{alertname="UnibusAppStreamUnavailable",stream="BUSY"}`,
-		`{alertname="UnibusAppConsumerUnavailable",consumer="single"}`,
+		`{alertname="UnibusAppConsumerUnavailable",consumer="`+single+`"}`,
 		`{alertname="UnibusAppConsumerVanished",consumer="away"}`,
 	)
 	for _, unwanted := range []string{
@@ -193,16 +193,21 @@ func (p *watchedProgram) addMirror(origin string) {
 	p.addStream(jetstream.StreamConfig{Name: "OF_" + origin, Mirror: &jetstream.StreamSource{Name: origin}}, 0)
 }
 
-// addConsumerOn creates an idle consumer with one replica, until the servers place it on the node.
-func (p *watchedProgram) addConsumerOn(node, stream, name string) {
-	config := jetstream.ConsumerConfig{Durable: name, Replicas: 1, DeliverPolicy: jetstream.DeliverNewPolicy}
+// addConsumerOn creates an idle consumer with one replica, until the servers place it on the node. Each attempt has a name
+// of its own, or the statistics of a deleted attempt could pass for those of the last.
+func (p *watchedProgram) addConsumerOn(node, stream string) (name string) {
+	attempts := 0
 	p.retry("a consumer on "+node, func(ctx context.Context) error {
+		attempts++
+		name = fmt.Sprint("single", attempts)
+		config := jetstream.ConsumerConfig{Durable: name, Replicas: 1, DeliverPolicy: jetstream.DeliverNewPolicy}
 		if leader := p.addConsumer(stream, config).CachedInfo().Cluster.Leader; leader != node {
 			_ = p.js.DeleteConsumer(ctx, stream, name) // the next attempt tells
 			return fmt.Errorf("it is on %s", leader)
 		}
 		return nil
 	})
+	return name
 }
 
 // refuseMachineOnce plays a library that gives up when its token is revoked, before it has switched to the new one.
