@@ -16,14 +16,14 @@ func limitMemory() {
 	afterNextCollection(adjustMemoryLimit)
 }
 
-// adjustMemoryLimit keeps the limit a third above the memory in use. Otherwise the collector would run nonstop in a
+// adjustMemoryLimit keeps the limit a quarter above the memory in use. Otherwise the collector would run nonstop in a
 // command that needs more than softMemoryLimit.
 func adjustMemoryLimit() {
 	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/stacks:bytes"}}
 	metrics.Read(samples)
 	inUse := int64(samples[0].Value.Uint64() + samples[1].Value.Uint64())
 
-	debug.SetMemoryLimit(max(softMemoryLimit, inUse+inUse/3))
+	debug.SetMemoryLimit(max(softMemoryLimit, inUse+inUse/4))
 	afterNextCollection(adjustMemoryLimit)
 }
 

@@ -334,6 +334,7 @@ func appendNew(list *[]string, texts []string) []string {
 //   - --yes was given, but something such as a missing permission blocks the plan (p.Obstacle).
 //   - --check finds differences.
 func (a *applier) printPlan(p accessplan.Plan) error {
+	a.result.Steps = slices.Grow(a.result.Steps, len(p.Steps))
 	for _, s := range p.Steps {
 		if err := a.appendAndPrintStep(s); err != nil {
 			return err
@@ -417,6 +418,7 @@ func (a *applier) applyPlan(parent context.Context, p accessplan.Plan) (err erro
 	a.recordNotes(p)
 	earlierSteps := len(a.result.Steps)
 	a.totalSteps = earlierSteps + len(p.Steps)
+	a.result.Steps = slices.Grow(a.result.Steps, len(p.Steps))
 
 	for remaining := p.Steps; len(remaining) > 0; {
 		stageSize := 1

@@ -18,7 +18,7 @@ import (
 // isNewService says that the request would also create the user.
 type GrantChecker func(user bus.Handle, isNewService bool, request bus.GrantChange) error
 
-// previewAccountSteps sets the preview of each step that changes a grant, and p.outcomes. Each user has at most one.
+// previewAccountSteps records the effect of each step that changes a grant, and p.outcomes. Each user has at most one.
 func (p *planner) previewAccountSteps() error {
 	for i := range p.steps {
 		step := &p.steps[i]
@@ -27,7 +27,7 @@ func (p *planner) previewAccountSteps() error {
 		}
 
 		username := p.handlesByKey[step.change.User]
-		p.predictGrantEffects(step, username)
+		p.predictGrantEffects(i, username)
 		if len(step.change.Grants) == 0 || !p.MayChangeAccount {
 			continue
 		}
@@ -37,9 +37,9 @@ func (p *planner) previewAccountSteps() error {
 		switch code := bus.CodeOf(err); {
 		case err == nil:
 		case code == bus.Forbidden:
-			step.preview.Forbidden = err.Error()
+			step.forbidden = err.Error()
 		case code == bus.Invalid, code == bus.Conflict, code == bus.NotFound:
-			step.preview.Rejected = err.Error()
+			step.rejected = err.Error()
 		default:
 			return err
 		}
@@ -47,8 +47,9 @@ func (p *planner) previewAccountSteps() error {
 	return nil
 }
 
-// predictGrantEffects works out what a step that sets or revokes a user's grant does inside the account.
-func (p *planner) predictGrantEffects(step *phasedStep, username bus.Handle) {
+// predictGrantEffects works out what step i, which sets or revokes a user's grant, does inside the account.
+func (p *planner) predictGrantEffects(i int, username bus.Handle) {
+	step := &p.steps[i]
 	before := p.currentLogins[username]
 	before.User = p.users[username]
 
@@ -71,10 +72,10 @@ func (p *planner) predictGrantEffects(step *phasedStep, username bus.Handle) {
 	consequences := impact.ConsequencesOf(before, after, p.Now)
 	consequences.LosesAccess = consequences.LosesAccess && before.User.Home != ""
 
-	step.preview.Effects = []bus.UserEffect{{User: after.User, Consequences: consequences}}
 	p.outcomes[username] = bus.UserOutcome{
 		User: after.User, LosesAccess: consequences.LosesAccess, LosesAccessSoon: losesAccountSoon, LosesGrantSoon: losesAccountSoon,
 	}
+	p.recordEffects(i, []bus.UserEffect{{User: after.User, Consequences: consequences}})
 }
 
 // checkAccountSteps blocks the plan of an account file if the caller may not perform all of its steps.
@@ -87,8 +88,8 @@ func (p *planner) checkAccountSteps() {
 
 	var forbidden []string
 	for _, step := range p.steps {
-		if step.preview.Forbidden != "" {
-			forbidden = append(forbidden, fmt.Sprintf("%s (%s)", cmp.Or(step.summary, step.Description), step.preview.Forbidden))
+		if step.forbidden != "" {
+			forbidden = append(forbidden, fmt.Sprintf("%s (%s)", cmp.Or(step.summary, step.Description), step.forbidden))
 		}
 	}
 	if len(forbidden) > 0 {

@@ -43,32 +43,39 @@ func (p *planner) recordChange(subject string, change bus.PlannedChange) {
 	p.lastStep().subject = subject
 }
 
-// recordStepEffects records what each step does to each user, from the step's preview.
-func (p *planner) recordStepEffects() {
-	callerKey := p.existingUsers[p.Caller].SignPub
-	isReplaced := map[workloadKey]bool{}
-	for i := range p.steps {
-		step := &p.steps[i]
-		for _, previewed := range step.preview.Effects {
-			effect := p.effectOf(previewed)
-			if previewed.User.SignPub == callerKey {
-				step.callerAfter = new(previewed.User)
-			}
+// recordEffects records what step i does to some users, from the cluster's preview. p.outcomes must have these users,
+// and each user's steps must be recorded in order.
+func (p *planner) recordEffects(i int, effects []bus.UserEffect) {
+	step := &p.steps[i]
 
-			// The preview doesn't include the steps that revoke or replace a workload login. A later step must not be
-			// said to end such a login.
-			wasReplaced := func(w bus.WorkloadInfo) bool { return isReplaced[workloadKey{w.Handle, w.Name}] }
-			effect.Ended.Workloads = withoutMatching(effect.Ended.Workloads, wasReplaced)
-			effect.Expiring.Workloads = withoutMatching(effect.Expiring.Workloads, wasReplaced)
-			effect.StillEnded = withoutMatching(effect.StillEnded, wasReplaced)
+	// The preview doesn't include the steps that revoke or replace a workload login. A later step must not be said to
+	// end such a login.
+	wasReplaced := func(w bus.WorkloadInfo) bool {
+		replacedAt, isReplaced := p.workloadSteps[workloadKey{w.Handle, w.Name}]
+		return isReplaced && replacedAt < i
+	}
 
-			step.addEffect(effect)
-			for _, d := range effect.Grants {
-				p.changedGrants[grantKey{d.Account, effect.User}] = d.After
-			}
+	for _, previewed := range effects {
+		effect := p.effectOf(previewed)
+		effect.Ended.Workloads = withoutMatching(effect.Ended.Workloads, wasReplaced)
+		effect.Expiring.Workloads = withoutMatching(effect.Expiring.Workloads, wasReplaced)
+		effect.StillEnded = withoutMatching(effect.StillEnded, wasReplaced)
+
+		step.addEffect(effect)
+		for _, d := range effect.Grants {
+			p.changedGrants[grantKey{d.Account, effect.User}] = d.After
 		}
-		step.preview.Effects = nil // they take about 1 KB each
-		isReplaced[step.replacesWorkload] = true
+		if previewed.User.SignPub == p.existingUsers[p.Caller].SignPub {
+			step.callerAfter = new(previewed.User)
+		}
+	}
+}
+
+// indexWorkloadSteps sets p.workloadSteps. The steps must be in their final order.
+func (p *planner) indexWorkloadSteps() {
+	p.workloadSteps = map[workloadKey]int{}
+	for i, step := range slices.Backward(p.steps) {
+		p.workloadSteps[step.replacesWorkload] = i
 	}
 }
 
@@ -179,8 +186,8 @@ func countCredentials(c bus.Credentials) int {
 // checkRejectedSteps records a problem for each step that the cluster would reject, so that apply doesn't stop halfway.
 func (p *planner) checkRejectedSteps() {
 	for _, step := range p.steps {
-		if step.preview.Rejected != "" {
-			p.addProblem("can't %s: %s", step.Description, step.preview.Rejected)
+		if step.rejected != "" {
+			p.addProblem("can't %s: %s", step.Description, step.rejected)
 		}
 	}
 }

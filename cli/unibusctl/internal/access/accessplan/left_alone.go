@@ -11,26 +11,38 @@ import (
 
 // This file finds what exists in the cluster but is not in the access file.
 
-// stepsPruneWouldAdd returns the descriptions of the steps that --prune would add to remove access. It runs the planner
-// again with that option, so the result can't differ from what --prune does.
-func (p *planner) stepsPruneWouldAdd() (descriptions []string) {
-	if p.opts.Prune {
+// stepOutline is the part of a step by which two plans are compared.
+type stepOutline struct {
+	description string
+	revokes     bool
+}
+
+// outlinePrunePlan returns the steps that the plan would have with --prune, or nil if o has that option already. It runs
+// the planner, so the result can't differ from what --prune does.
+func outlinePrunePlan(f accessfile.File, s State, o Options) (outline []stepOutline) {
+	if o.Prune {
 		return nil
 	}
 
+	o.Prune = true
+	for _, step := range draftPlan(f, s, o).steps {
+		outline = append(outline, stepOutline{step.Description, step.Revokes})
+	}
+	return outline
+}
+
+// stepsPruneWouldAdd returns the descriptions of the steps in withPrune that remove access, and that p's plan lacks.
+func (p *planner) stepsPruneWouldAdd(withPrune []stepOutline) (descriptions []string) {
 	plannedCount := map[string]int{}
 	for _, s := range p.steps {
 		plannedCount[s.Description]++
 	}
 
-	pruneOpts := p.opts
-	pruneOpts.Prune = true
-
 	// Cancel each step against an equal one in the current plan. A negative count means that only --prune has the step.
-	for _, s := range draftPlan(p.file, p.State, pruneOpts).steps {
-		plannedCount[s.Description]--
-		if s.Revokes && plannedCount[s.Description] < 0 {
-			descriptions = append(descriptions, s.Description)
+	for _, s := range withPrune {
+		plannedCount[s.description]--
+		if s.revokes && plannedCount[s.description] < 0 {
+			descriptions = append(descriptions, s.description)
 		}
 	}
 	return descriptions

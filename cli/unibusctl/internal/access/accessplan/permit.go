@@ -46,7 +46,7 @@ func (p *planner) explainForbidden(caller bus.UserInfo, step *phasedStep) string
 	case caller.Role != bus.Admin || !p.hasAccess(caller):
 		return "an earlier step ends your own rights as an admin"
 	case step.delegation == nil:
-		return step.preview.Forbidden
+		return step.forbidden
 	case caller.ExpiresAt == nil: // only an admin whose access expires is limited in what they may grant
 		return ""
 	}

@@ -159,7 +159,8 @@ type planner struct {
 	checkedAccounts map[bus.AppAccount]bool
 	grantBuckets    map[bus.Handle]int // see grantConflictKey
 
-	queueChanges map[bus.RoomID]queueChanges
+	queueChanges  map[bus.RoomID]queueChanges
+	workloadSteps map[workloadKey]int // the index of the first step that sets or revokes each workload login
 
 	reservedBytes       int64               // bytes that the new streams reserve on each node
 	ownershipReported   map[bus.Handle]bool // handles that verifyUserIdentity has reported
@@ -194,12 +195,13 @@ type phasedStep struct {
 	Step
 
 	// change is the step's request, if it changes a user, a membership, a grant or single sign-on, or creates a room.
-	change  *bus.PlannedChange
-	preview bus.ChangePreview // what the cluster says that change would do; recordStepEffects consumes its Effects
+	change *bus.PlannedChange
 
-	callerAfter *bus.UserInfo // the caller after the step, if the step concerns them
+	// These and Step.Effects are what the cluster says that change would do.
+	forbidden, rejected string        // see bus.ChangePreview
+	callerAfter         *bus.UserInfo // the caller after the step, if the step concerns them
 
-	wantedGrant         *bus.GrantInfo    // the grant that the step sets, if any
+	wantedGrant         *bus.GrantInfo    // the grant that the step of an account file sets, if any
 	delegation          *rules.Delegation // what a step without a change grants
 	replacesWorkload    workloadKey       // the workload login that the step sets or revokes, if any
 	isForbidden         bool
@@ -248,8 +250,8 @@ func (ph phase) concurrency() int {
 //
 // A valid file can still yield a plan that may be shown but not applied. Plan.Refusal or Plan.Obstacle then says why.
 func MakePlan(f accessfile.File, s State, o Options) (Plan, error) {
+	withPrune := outlinePrunePlan(f, s, o) // first, so that only one of the two plans is in memory at a time
 	p := draftPlan(f, s, o)
-	leftAlone := p.stepsPruneWouldAdd() // before the preview, so that a large plan doesn't hold both in memory
 	if err := p.checkSteps(); err != nil {
 		return Plan{}, err
 	}
@@ -271,7 +273,7 @@ func MakePlan(f accessfile.File, s State, o Options) (Plan, error) {
 	//   - LeftAlone: the further steps that --prune would take.
 	plan := Plan{
 		Notes: p.notes, LosingAccess: p.lockedOut, AwaitsInvitee: p.awaitsInvitee, ManualFixes: p.manualFixes, Refusal: p.refusal,
-		LeftAlone: leftAlone, Unnamed: notInFile, Obstacle: p.obstacle, Warnings: p.warnings, State: s,
+		LeftAlone: p.stepsPruneWouldAdd(withPrune), Unnamed: notInFile, Obstacle: p.obstacle, Warnings: p.warnings, State: s,
 	}
 
 	// If some rooms' queues couldn't be read, say so. The steps can be applied, but may not be all that is needed.
@@ -293,6 +295,7 @@ func MakePlan(f accessfile.File, s State, o Options) (Plan, error) {
 		plan.ResignsCaller = plan.ResignsCaller || step.phase == phaseResign // the caller gives up being an admin
 		plan.Steps = append(plan.Steps, step.Step)
 	}
+	p.steps = nil // the steps' functions keep p alive
 	return plan, nil
 }
 
@@ -465,7 +468,7 @@ func (p *planner) checkSteps() error {
 	p.checkAdminsRemain()
 
 	err := p.previewSteps(p.opts.Preview)
-	isRejected := slices.ContainsFunc(p.steps, func(s phasedStep) bool { return s.preview.Rejected != "" })
+	isRejected := slices.ContainsFunc(p.steps, func(s phasedStep) bool { return s.rejected != "" })
 	switch {
 	case len(p.problems) > 0 && (err != nil || isRejected): // the problems are the likely cause, and explain it better
 		return nil
@@ -476,7 +479,6 @@ func (p *planner) checkSteps() error {
 		return nil
 	}
 
-	p.recordStepEffects()
 	p.findLosses()
 	p.runFileTests()
 	p.warnOfRiskyPermissions()

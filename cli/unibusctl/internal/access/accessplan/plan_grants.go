@@ -274,7 +274,7 @@ func (p *planner) addGrantStep(stepPhase phase, key grantKey, current, want bus.
 	request.Delegate = p.keepsDelegated(key)
 
 	// Send the connection limit even if it is 0 (none), or the limit of an ended grant would apply again.
-	request.MaxConnections = &want.MaxConnections
+	request.MaxConnections = new(want.MaxConnections)
 
 	// Normally the step sends just that request.
 	requests := []bus.GrantChange{request}
@@ -307,7 +307,9 @@ func (p *planner) addGrantStep(stepPhase phase, key grantKey, current, want bus.
 			return done, nil
 		})
 	p.recordChange("account "+string(key.account), bus.PlannedChange{Action: bus.PlanGrantAccount, User: userKey, Account: key.account, Grants: requests})
-	p.lastStep().wantedGrant = &want
+	if p.Account != "" {
+		p.lastStep().wantedGrant = new(want)
+	}
 	if !request.Delegate {
 		p.describeTakeBack(key)
 	}

@@ -33,10 +33,11 @@ func (p *planner) planSuspend(username bus.Handle) {
 // addPatchStep adds a step that changes the settings of user. It names the user by key, because the services find a key
 // faster than a username, and a key stays with its user.
 func (p *planner) addPatchStep(stepPhase phase, user bus.UserInfo, description, confirmCommand string, patch bus.UserPatch) {
+	key := user.SignPub
 	p.addStep(stepPhase, user.Handle, description, confirmCommand, func(ctx context.Context, a admin.Admin) (bus.Change, error) {
-		return a.PatchUser(ctx, user.SignPub.NKey(), patch)
+		return a.PatchUser(ctx, key.NKey(), patch)
 	})
-	p.recordChange(subjectLogin, bus.PlannedChange{Action: bus.PlanPatchUser, User: user.SignPub, Patch: &patch})
+	p.recordChange(subjectLogin, bus.PlannedChange{Action: bus.PlanPatchUser, User: key, Patch: &patch})
 }
 
 // verifyUserIdentity reports whether the access file may give permissions to the user who currently has this username.

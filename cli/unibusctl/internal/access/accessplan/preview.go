@@ -27,9 +27,10 @@ const (
 // Previewer returns what the changes of a request would do, without making them.
 type Previewer func(bus.PlanRequest) (bus.PlanPreview, error)
 
-// previewSteps sets the preview of each step that has a change, and p.outcomes. The steps must be in their final order.
+// previewSteps records what each step that has a change would do, and sets p.outcomes. The steps must be in their final order.
 // A plan without such steps needs no request.
 func (p *planner) previewSteps(preview Previewer) error {
+	p.indexWorkloadSteps()
 	if p.Account != "" {
 		return p.previewAccountSteps()
 	}
@@ -49,28 +50,25 @@ func (p *planner) previewSteps(preview Previewer) error {
 			return bus.E(bus.Internal, "the cluster previewed %d changes instead of %d", len(response.Changes), len(request.Changes))
 		}
 
-		for n, i := range stepIndexes {
-			p.steps[i].addPreview(response.Changes[n])
-		}
 		for _, outcome := range response.Users {
 			if username := outcome.User.Handle; outcome.User.SignPub == p.users[username].SignPub {
 				p.outcomes[username] = outcome
 			}
 		}
+		for n, i := range stepIndexes {
+			p.recordPreview(i, response.Changes[n])
+		}
 	}
 	return nil
 }
 
-// addPreview adds what one response says about the step. A shared step is in several requests, each of which reports
+// recordPreview adds what one response says about step i. A shared step is in several requests, each of which reports
 // on other users.
-func (s *phasedStep) addPreview(part bus.ChangePreview) {
-	s.preview.Effects = append(s.preview.Effects, part.Effects...)
-	if part.Forbidden != "" {
-		s.preview.Forbidden = part.Forbidden
-	}
-	if part.Rejected != "" {
-		s.preview.Rejected = part.Rejected
-	}
+func (p *planner) recordPreview(i int, part bus.ChangePreview) {
+	step := &p.steps[i]
+	step.forbidden = cmp.Or(part.Forbidden, step.forbidden)
+	step.rejected = cmp.Or(part.Rejected, step.rejected)
+	p.recordEffects(i, part.Effects)
 }
 
 // previewBatch is the part of a plan that one request previews.
