@@ -14,6 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/dialog"
+	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
 	"unibus.internal/internal/wording"
 )
 
@@ -227,14 +228,17 @@ func queueDiscardCommand(a *cmdutil.App) *cli.Command {
 
 // runQueueDiscard asks for confirmation, and then discards the selected dead letters (permanently failed jobs).
 func runQueueDiscard(ctx context.Context, a *cmdutil.App, api *client.Client, o deadLetterOptions) error {
-	status, err := fetchQueueStatus(ctx, a, api, o.room, o.name)
+	measureCtx, cancel := a.WithTimeout(ctx, dialog.ChangeTimeout)
+	defer cancel()
+	extent, err := messaging.MeasureDeadLetters(measureCtx, api, o.room, o.name)
 	if err != nil {
 		return err
 	}
 
 	count := len(o.selection.Jobs)
 	if o.selection.All {
-		count = status.DeadLetters
+		count = extent.Count
+		o.selection.Through = extent.Through
 	}
 	if count > 0 {
 		if err := a.Confirm(fmt.Sprintf("discard %s of queue %s permanently?", wording.Pluralize(count, "dead letter"), o.name)); err != nil {
@@ -316,6 +320,9 @@ func runQueuePurge(ctx context.Context, a *cmdutil.App, api *client.Client, room
 	status, err := fetchQueueStatus(ctx, a, api, room, name)
 	if err != nil {
 		return err
+	}
+	if cmdutil.IsAttended(a) {
+		a.Infof("Jobs that arrive before you answer are dropped too.")
 	}
 	if err := a.Confirm(fmt.Sprintf("drop %s of queue %s permanently?", wording.Pluralize(unfinishedJobs(status), "unfinished job"), name)); err != nil {
 		return err

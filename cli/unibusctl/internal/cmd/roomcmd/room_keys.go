@@ -304,6 +304,12 @@ func roomGrantCommand(a *cmdutil.App) *cli.Command {
 		}},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.StringArg(&username)),
 		Action: func(c *cli.Context) error {
+			if cmdutil.IsAttended(a) {
+				warning := "earlier keys can't be taken back, even by removing the member"
+				if err := confirmWarnings(a, []string{warning}, fmt.Sprintf("let %s read earlier messages and files of room %s?", username, id)); err != nil {
+					return err
+				}
+			}
 			return withKeysForUser(c.Context, a, username, func(ctx context.Context, k *client.Keys, user bus.UserKey) error {
 				granted, err := k.Grant(ctx, id, user, firstEpoch)
 				if err != nil {

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/rooms/memberloss"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -75,6 +76,9 @@ func roomAddCommand(a *cmdutil.App) *cli.Command {
 				return printRoomAddPlan(c.Context, a, o)
 			}
 			if err := checkRoomAdd(c.Context, a, o); err != nil {
+				return err
+			}
+			if err := confirmRoomAdd(c.Context, a, o); err != nil {
 				return err
 			}
 			return changeMembers(c.Context, a, o.room, o.users, func(ctx context.Context, b cmdutil.Backend, user string) (bus.Change, error) {
@@ -186,6 +190,10 @@ func roomRemoveCommand(a *cmdutil.App) *cli.Command {
 				}
 			}
 
+			question := fmt.Sprintf("remove %s from room %s?", strings.Join(users, ", "), id)
+			if err := confirmMemberChanges(c.Context, a, id, users, noAccess, question); err != nil {
+				return err
+			}
 			return changeMembers(c.Context, a, id, users, func(ctx context.Context, b cmdutil.Backend, user string) (bus.Change, error) {
 				change, err := removeMember(ctx, a, b, id, user)
 				if err == nil {
@@ -259,8 +267,7 @@ func userStatusOf(m bus.MemberInfo) string {
 // confirmIfLastOwner asks for confirmation if user is the room's last permanent owner. Without an owner, only an admin
 // can add members, and in an encrypted room nobody can create a key.
 func confirmIfLastOwner(a *cmdutil.App, members []bus.MemberInfo, id bus.RoomID, user string) error {
-	members = slices.DeleteFunc(slices.Clone(members), func(m bus.MemberInfo) bool { return !m.IsPermanentOwner() })
-	if len(members) != 1 || !cmdutil.MemberMatches(members[0], user) {
+	if owner, isOnly := memberloss.LastOwner(members); !isOnly || !cmdutil.MemberMatches(owner, user) {
 		return nil
 	}
 	return a.Confirm(fmt.Sprintf("leave room %s without an owner? %s is its last permanent owner", id, user))
@@ -475,6 +482,9 @@ func roomLeaveCommand(a *cmdutil.App) *cli.Command {
 		Action: func(c *cli.Context) error {
 			key, err := cmdutil.OwnKey(a)
 			if err != nil {
+				return err
+			}
+			if err := confirmMemberChanges(c.Context, a, id, []string{key.NKey()}, noAccess, fmt.Sprintf("leave room %s?", id)); err != nil {
 				return err
 			}
 			return a.MakeChange(c.Context, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
