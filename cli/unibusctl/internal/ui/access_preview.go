@@ -57,13 +57,6 @@ func previewGrant(ctx context.Context, s *server, in grantRequest) (any, error) 
 	return comparison, nil
 }
 
-// previewMember returns what adding a member to a room, or changing their role, would do. It changes nothing.
-func previewMember(ctx context.Context, s *server, in membershipRequest) (any, error) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	return compareAccess(s.API.PreviewMember(ctx, in.Room, in.User, in.memberGrant(s.now())))
-}
-
 // compareAccess converts the result of one of the API's previews for display.
 func compareAccess(preview bus.AccessPreview, err error) (accessComparison, error) {
 	if clierr.IsUnknownRoute(err) {

@@ -75,7 +75,6 @@ var actions = map[string]action{
 	"make":       accessChange(createRoom),
 	"add":        accessChange(setMembership),
 	"ask":        accessChange(requestAccess),
-	"requests":   newAction(listAccessRequests),
 	"admit":      accessChange(approveAccessRequest),
 	"refuse":     accessChange(denyAccessRequest),
 	"remove":     accessChange(removeMember),
@@ -104,6 +103,11 @@ var actions = map[string]action{
 	"payload":    readStream(readWholePayload),
 	"unacked":    readStream(readUnackedMessage),
 	"skip":       readStream(skipMessage),
+
+	"preview-removal": newAction(previewRemoval),
+	"room-payload":    newAction(readRoomPayload),
+	"delete-file":     accessChange(deleteFile),
+	"dead-letters":    newAction(measureDeadLetters),
 
 	"preview-suspend":     newAction(previewSuspend),
 	"end-old-secret":      accessChange(endOldHookSecrets),

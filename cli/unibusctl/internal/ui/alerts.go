@@ -36,27 +36,28 @@ type firingAlerts struct {
 
 // alertGroup is the web UI's view of a room's alerts that share a name and severity.
 type alertGroup struct {
-	ID           string      `json:"id"`
-	Room         bus.RoomID  `json:"room,omitempty"`
-	Name         string      `json:"name"`
-	Text         string      `json:"says"` // text of the first alert
-	Rank         int         `json:"rank"` // 0: critical or unknown; 1: warning; 2: info
-	Count        int         `json:"n"`
-	Resolved     bool        `json:"over,omitempty"`
-	Since        *time.Time  `json:"since,omitempty"`
-	Until        *time.Time  `json:"until,omitempty"`
-	LastSeen     *time.Time  `json:"heard,omitempty"`       // time of the latest report
-	Seq          uint64      `json:"seq,omitempty"`         // sequence number of the first message
-	Where        string      `json:"where,omitempty"`       // the hosts or pods
-	Description  string      `json:"description,omitempty"` // description of the first alert
-	Unacked      int         `json:"waiting"`               // number of alerts that need a response
-	AckedBy      []string    `json:"by,omitempty"`          // users who have acknowledged some of the alerts
-	SnoozedBy    []string    `json:"snoozed,omitempty"`
-	QuietUntil   *time.Time  `json:"quiet,omitempty"` // the earliest end of an acknowledgement or snooze
-	Selection    string      `json:"which,omitempty"` // names the alerts of the group in an action; empty: not permitted
-	Links        []string    `json:"links,omitempty"`
-	CommonLabels string      `json:"shared,omitempty"` // labels common to all alerts
-	Alerts       []alertItem `json:"alarms"`
+	ID           string        `json:"id"`
+	Room         bus.RoomID    `json:"room,omitempty"`
+	Name         string        `json:"name"`
+	Text         string        `json:"says"` // text of the first alert
+	Rank         int           `json:"rank"` // 0: critical or unknown; 1: warning; 2: info
+	Count        int           `json:"n"`
+	Resolved     bool          `json:"over,omitempty"`
+	Since        *time.Time    `json:"since,omitempty"`
+	Until        *time.Time    `json:"until,omitempty"`
+	LastSeen     *time.Time    `json:"heard,omitempty"`       // time of the latest report
+	Seq          uint64        `json:"seq,omitempty"`         // sequence number of the first message
+	Where        string        `json:"where,omitempty"`       // the hosts or pods
+	Description  string        `json:"description,omitempty"` // description of the first alert
+	Unacked      int           `json:"waiting"`               // number of alerts that need a response
+	AckedBy      []string      `json:"by,omitempty"`          // users who have acknowledged some of the alerts
+	SnoozedBy    []string      `json:"snoozed,omitempty"`
+	QuietUntil   *time.Time    `json:"quiet,omitempty"` // the earliest end of an acknowledgement or snooze
+	Selection    string        `json:"which,omitempty"` // names the alerts of the group in an action
+	Verbs        []alerts.Verb `json:"verbs,omitempty"` // the actions that the user may take
+	Links        []string      `json:"links,omitempty"`
+	CommonLabels string        `json:"shared,omitempty"` // labels common to all alerts
+	Alerts       []alertItem   `json:"alarms"`
 }
 
 // alertItem is one alert of a group.
@@ -89,11 +90,11 @@ func (s *server) loadFiringAlerts(context.Context) (any, error) {
 		}
 		out.Complete = out.Complete && r.replay == nil // older history may still need replaying
 		r.alertState.Expire(s.now())
+		verbs := slices.DeleteFunc([]alerts.Verb{alerts.Ack, alerts.Unack, alerts.Snooze, alerts.Resolve},
+			func(verb alerts.Verb) bool { return !mayPublish(grant, verb.Topic()) })
 		for _, group := range groupByName(r.alertState.Open()) {
 			group.Room = grant.Room
-			if !grant.Role.MayPublish() {
-				group.Selection = "" // responding to an alert requires publishing
-			}
+			group.Verbs = verbs
 			out.Groups = append(out.Groups, group)
 		}
 	}

@@ -4,17 +4,24 @@ import (
 	"context"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 )
 
-// roomTextRequest is a chat message or its draft.
+// roomTextRequest is the draft of a chat message.
 type roomTextRequest struct {
 	Room bus.RoomID `json:"room"`
 	Text string     `json:"text"`
 }
 
-func sendMessage(ctx context.Context, s *server, in roomTextRequest) (any, error) {
-	return s.publish(ctx, in.Room, topicText, in.Text)
+// chatRequest is a chat message.
+type chatRequest struct {
+	roomTextRequest
+	ID string `json:"id"` // the same in each attempt to send the message
+}
+
+func sendMessage(ctx context.Context, s *server, in chatRequest) (sentMessage, error) {
+	return s.publish(ctx, in.Room, client.OutgoingMessage{Topic: topicText, Data: []byte(in.Text), ID: in.ID})
 }
 
 // olderMessagesRequest selects the page of messages that precedes a position.
@@ -28,8 +35,7 @@ func loadOlderMessages(ctx context.Context, s *server, in olderMessagesRequest) 
 	if err != nil {
 		return nil, err
 	}
-	page, more, err := s.manager.loadHistory(ctx, r, in.Before)
-	return messageBatch{Messages: page, HasOlder: more}, err
+	return s.manager.loadHistory(ctx, r, in.Before)
 }
 
 // positionRequest names a position in a room's messages.
@@ -43,8 +49,7 @@ func loadNewerMessages(ctx context.Context, s *server, in positionRequest) (any,
 	if err != nil {
 		return nil, err
 	}
-	page, later, err := s.manager.loadAround(ctx, r, in.Position, 0 /* before */)
-	return messageBatch{Messages: page, HasNewer: later}, err
+	return s.manager.loadAround(ctx, r, in.Position, 0 /* before */)
 }
 
 // alertRequest responds to alerts in a room.
@@ -107,15 +112,4 @@ type messageRequest struct {
 
 func deleteMessage(ctx context.Context, s *server, in messageRequest) (bus.Change, error) {
 	return s.API.DeleteMessage(ctx, in.Room, in.Seq)
-}
-
-// publish publishes a message in a room. It returns once the message is stored or, if the room isn't durable, once a
-// server has received it. It retries until ctx is canceled.
-func (s *server) publish(ctx context.Context, id bus.RoomID, topic, text string) (any, error) {
-	r, err := s.manager.awaitRoom(ctx, id)
-	if err != nil {
-		return nil, err
-	}
-	seq, err := r.Publish(ctx, topic, []byte(text))
-	return map[string]uint64{"seq": seq}, err
 }

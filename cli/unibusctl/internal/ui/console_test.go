@@ -19,6 +19,7 @@ func before(d time.Duration) *time.Time { return new(consoleNow.Add(-d)) }
 func TestWorstQueuesComeFirst(t *testing.T) {
 	page := buildQueuesPage(map[bus.RoomID]roomQueues{
 		"r": {
+			readAt: consoleNow,
 			queues: []bus.QueueStatus{
 				{Room: "r", Name: "busy", Waiting: 900, Running: 1, OldestAt: before(time.Minute)},
 				{Room: "r", Name: "just-sent", Waiting: 1, OldestAt: before(time.Second)},

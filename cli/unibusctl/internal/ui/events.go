@@ -61,6 +61,7 @@ func (s *server) handleEvents(w http.ResponseWriter, r *http.Request) {
 		return err == nil && controller.Flush() == nil
 	}
 
+	began := time.Now()
 	heartbeat := time.NewTicker(heartbeatInterval)
 	defer heartbeat.Stop()
 	for {
@@ -68,7 +69,8 @@ func (s *server) handleEvents(w http.ResponseWriter, r *http.Request) {
 		select {
 		case line = <-stream.lines:
 		case <-heartbeat.C:
-			line = []byte("{\"is\":\"beat\"}\n")
+			// The stream's age tells the page how late its events arrive.
+			line = encodeEvent(event{Kind: "beat", Data: time.Since(began).Milliseconds()})
 			s.checkAndRenewSession(r) // an open page keeps its session alive; the result isn't needed
 		case <-ctx.Done():
 			// The stream ends for one of three reasons. In the first two, tell the page:
@@ -97,9 +99,10 @@ func (s *server) handleEvents(w http.ResponseWriter, r *http.Request) {
 // startView starts the goroutines that send the data for the view named by route, such as "rooms/ops". Each call to
 // poll keeps one section of the page up to date.
 func (st *eventStream) startView(route string) {
-	// Every page shows the header and the firing alerts.
+	// Every page shows the header, the firing alerts and the number of access requests.
 	st.poll("top", st.dataChanged, heartbeatInterval, st.loadHeader)
 	st.poll("fires", st.dataChanged, 10*time.Second, st.loadFiringAlerts) // the firing alerts
+	st.poll("requests", st.accessChanged, accessRequestInterval, st.loadAccessRequests)
 
 	page, rest, _ := strings.Cut(route, "/")
 	switch page {

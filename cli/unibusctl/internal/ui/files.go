@@ -1,6 +1,7 @@
 package ui
 
 import (
+	"context"
 	"net/http"
 
 	"unibus.internal/bus"
@@ -37,20 +38,29 @@ func (s *server) handleUpload(w http.ResponseWriter, r *http.Request, id bus.Roo
 	}
 	defer spool.close()
 
-	result, err := s.API.PutBlob(r.Context(), id, name, spool,
-		client.BlobOptions{Keys: s.keysOf(id), Replace: r.URL.Query().Has("replace")})
+	result, err := s.API.PutBlob(r.Context(), id, name, spool, client.BlobOptions{Keys: s.keysOf(id)})
 	if err != nil {
 		return err
 	}
 
 	s.accessChanged.notify()
 	if !result.Already { // don't announce a file that the room already had
-		if _, err = s.publish(r.Context(), id, topicFile, string(name)); err != nil {
+		if _, err = s.publish(r.Context(), id, client.OutgoingMessage{Topic: topicFile, Data: []byte(name)}); err != nil {
 			return err
 		}
 	}
-	writeJSON(w, nil, nil)
+	writeJSON(w, map[string]bool{"already": result.Already}, nil)
 	return nil
+}
+
+// fileRequest names a file of a room.
+type fileRequest struct {
+	Room bus.RoomID   `json:"room"`
+	Name bus.BlobName `json:"name"`
+}
+
+func deleteFile(ctx context.Context, s *server, in fileRequest) (bus.BlobChange, error) {
+	return s.API.DeleteBlob(ctx, in.Room, in.Name)
 }
 
 // keysOf returns the user's key store, for encrypting and decrypting a room's files. It returns nil if the room is not

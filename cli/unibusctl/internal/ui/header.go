@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/seal"
 	"unibus.internal/internal/wording"
 )
 
@@ -38,9 +39,14 @@ type headerData struct {
 type roomSummary struct {
 	bus.RoomGrant
 	IsState      bool          `json:"state,omitempty"`
+	MayChat      bool          `json:"may_chat"` // the user may publish on the topic of chat messages
 	Unread       int           `json:"unread"`
 	Notify       bool          `json:"calls,omitempty"`  // notifications are enabled
 	Notification *notification `json:"called,omitempty"` // the latest notification
+}
+
+func mayPublish(g bus.RoomGrant, topic string) bool {
+	return g.Role.MayPublish() && g.Topics.MayPublish(topic)
 }
 
 func (rm *roomManager) isAdmin() bool {
@@ -108,7 +114,7 @@ func (s *server) loadHeader(context.Context) (any, error) {
 	}
 
 	for _, g := range manager.me.Rooms {
-		r := roomSummary{RoomGrant: g, Notify: s.prefs.notifyEnabled(g.Room)}
+		r := roomSummary{RoomGrant: g, MayChat: mayPublish(g, topicText), Notify: s.prefs.notifyEnabled(g.Room)}
 		if subscribed := manager.rooms[g.Room]; subscribed != nil {
 			r.Unread = subscribed.unread()
 			r.Notification = subscribed.notification
@@ -123,11 +129,12 @@ func (s *server) loadHeader(context.Context) (any, error) {
 // roomPage is what the page of a room shows beside the messages.
 type roomPage struct {
 	bus.RoomDetail
-	Files       []bus.BlobInfo `json:"files"`
-	Hooks       []bus.HookInfo `json:"hooks"`
-	Fingerprint string         `json:"number"` // fingerprint of an encrypted room, to compare with other members
-	HasKey      bool           `json:"keyed"`  // the user has the key of the room, if it needs one
-	KeyError    string         `json:"say"`    // why its key is not available
+	Invited     []bus.MemberInfo `json:"invited"` // only for those who may withdraw an invitation
+	Files       []bus.BlobInfo   `json:"files"`   // with the sizes of their contents; nil if the user may not list them
+	Hooks       []bus.HookInfo   `json:"hooks"`
+	Fingerprint string           `json:"number"` // fingerprint of an encrypted room, to compare with other members
+	HasKey      bool             `json:"keyed"`  // the user has the key of the room, if it needs one
+	KeyError    string           `json:"say"`    // why its key is not available
 
 	Appointed     []ownerAppointment `json:"appointed"` // owners whom admins have appointed since the fingerprint was verified
 	VerifyCommand string             `json:"verify"`    // the command that accepts them
@@ -155,11 +162,18 @@ func (s *server) loadRoomPage(ctx context.Context, id bus.RoomID) (any, error) {
 		return m.UserStatus == bus.Revoked || m.Kind().IsHook() // revoked users are still in the list; hooks are shown separately
 	})
 	slices.SortFunc(detail.Members, func(a, b bus.MemberInfo) int { return cmp.Compare(a.Handle, b.Handle) })
-	page := roomPage{RoomDetail: detail, Files: []bus.BlobInfo{}, HasKey: true}
+	page := roomPage{RoomDetail: detail, Invited: []bus.MemberInfo{}, Hooks: []bus.HookInfo{}, HasKey: true}
 
-	// A member who is limited to some topics doesn't get files and webhooks, which belong to the whole room.
-	if slices.ContainsFunc(detail.Members, func(m bus.MemberInfo) bool { return m.SignPub == s.API.Key() && m.Topics != nil }) {
-		page.Hooks = []bus.HookInfo{}
+	i := slices.IndexFunc(detail.Members, func(m bus.MemberInfo) bool { return m.SignPub == s.API.Key() })
+	isOwner := i >= 0 && detail.Members[i].Role == bus.Owner
+	if isOwner || s.manager.isAdmin() {
+		if page.Invited, err = s.loadInvited(ctx, id); err != nil {
+			return nil, err
+		}
+	}
+
+	// Files and webhooks belong to the whole room, so a member who is limited to some topics doesn't get them.
+	if i < 0 || detail.Members[i].Topics != nil {
 		return page, nil
 	}
 
@@ -167,7 +181,12 @@ func (s *server) loadRoomPage(ctx context.Context, id bus.RoomID) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	page.Files = append(page.Files, files.Blobs...)
+	page.Files = append([]bus.BlobInfo{}, files.Blobs...)
+	if detail.Encrypted {
+		for i, f := range page.Files {
+			page.Files[i].Size = seal.FileContentSize(f.Size)
+		}
+	}
 	if page.Hooks, err = s.API.Hooks(ctx, bus.HookQuery{Room: id}); err != nil {
 		return nil, err
 	}
@@ -176,6 +195,18 @@ func (s *server) loadRoomPage(ctx context.Context, id bus.RoomID) (any, error) {
 		s.addKeyStatus(ctx, id, &page)
 	}
 	return page, nil
+}
+
+// loadInvited returns the users who have yet to accept their invitation to a room.
+func (s *server) loadInvited(ctx context.Context, id bus.RoomID) ([]bus.MemberInfo, error) {
+	all, err := s.API.Members(ctx, id, true /* include invited and former members */)
+	invited := []bus.MemberInfo{}
+	for _, m := range all {
+		if m.Status == bus.Invited && m.UserStatus != bus.Revoked {
+			invited = append(invited, m)
+		}
+	}
+	return invited, err
 }
 
 // addKeyStatus adds the status of an encrypted room's key to its page. A failure is shown on the page.

@@ -88,10 +88,21 @@ func (st *eventStream) startInspector(id bus.RoomID, view string) {
 		return
 	}
 
-	// The room's kind is known only once the UI has subscribed to it, so wait for that in the background.
+	// The room's kind is known only once the UI has subscribed to it, so wait for that in the background. The user may
+	// even become a member only later.
 	st.workers.Go(func() {
-		if r, err := st.manager.awaitRoom(st.ctx, id); err == nil && r.IsState() {
-			start()
+		for st.ctx.Err() == nil {
+			wake := st.dataChanged.changed()
+			if r, err := st.manager.findRoom(id); err == nil {
+				if r.IsState() {
+					start()
+				}
+				return
+			}
+			select {
+			case <-wake:
+			case <-st.ctx.Done():
+			}
 		}
 	})
 }
@@ -207,6 +218,7 @@ type publishRequest struct {
 	Room  bus.RoomID `json:"room"`
 	Topic string     `json:"topic"`
 	Text  string     `json:"text"`
+	ID    string     `json:"id"` // the same in each attempt to send the message
 }
 
 // publishOnTopic publishes the request's text on a topic in a room. It gives up after requestTimeout, because a person
@@ -218,5 +230,5 @@ func publishOnTopic(ctx context.Context, s *server, in publishRequest) (any, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	return s.publish(ctx, in.Room, topic, in.Text)
+	return s.publish(ctx, in.Room, client.OutgoingMessage{Topic: topic, Data: []byte(in.Text), ID: in.ID})
 }

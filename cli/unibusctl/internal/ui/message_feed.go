@@ -29,6 +29,9 @@ type messageBatch struct {
 	Draft        string    `json:"draft,omitempty"`  // with Reset: the user's unsent draft
 	MissedReason string    `json:"missed,omitempty"` // why messages before these are missing
 	Deleted      []uint64  `json:"hidden,omitempty"` // sequence numbers of earlier messages that were deleted since
+
+	Undecryptable []uint64 `json:"undecryptable,omitempty"` // sequence numbers of stored messages that the user can't decrypt
+	IsUnused      bool     `json:"unused,omitempty"`        // with Reset: the room is durable, and has never had a message
 }
 
 // messageFeed tracks which of a room's messages one browser tab has received.
@@ -37,11 +40,12 @@ type messageFeed struct {
 	id       bus.RoomID
 	position uint64 // of the message at which the room opens; 0: the first unread one
 
-	subscription     *room  // nil: the next batch replaces all that the page has
-	newestIndex      uint64 // message.Index of the newest message that the page has
-	deletionsSent    int    // number of deletions already sent
-	lastMissedReason string
-	hasMessages      bool // the page has received messages, even if only cached ones
+	subscription      *room  // nil: the next batch replaces all that the page has
+	newestIndex       uint64 // message.Index of the newest message that the page has
+	deletionsSent     int    // number of deletions already sent
+	undecryptableSent int    // likewise, of messages that the subscription could not decrypt
+	lastMissedReason  string
+	hasMessages       bool // the page has received messages, even if only cached ones
 }
 
 // streamMessages sends a room's messages to the browser: first the existing ones around position (or the first unread
@@ -77,7 +81,7 @@ func (st *eventStream) streamMessages(id bus.RoomID, position uint64) {
 }
 
 func (b messageBatch) hasNews() bool {
-	return b.Reset || len(b.Messages) > 0 || len(b.Deleted) > 0 || b.MissedReason != ""
+	return b.Reset || len(b.Messages) > 0 || len(b.Deleted) > 0 || len(b.Undecryptable) > 0 || b.MissedReason != ""
 }
 
 // nextBatch returns the next update for a browser tab that shows a room. Usually the batch has just the messages and
@@ -104,7 +108,8 @@ func (f *messageFeed) nextBatch() (messageBatch, error) {
 		if batch, err = f.reload(r, batch.MissedReason); err != nil {
 			return messageBatch{}, err
 		}
-		f.deletionsSent = 0 // send all deletions again
+		f.deletionsSent = 0                                           // send all deletions again
+		f.undecryptableSent = len(f.manager.undecryptableSince(r, 0)) // the history says which of these are still so
 	}
 	f.subscription = r
 
@@ -116,6 +121,11 @@ func (f *messageFeed) nextBatch() (messageBatch, error) {
 	// The room keeps an append-only list of deletions. Send the part that the tab hasn't had.
 	batch.Deleted = f.manager.deletedSince(r, f.deletionsSent)
 	f.deletionsSent += len(batch.Deleted)
+
+	if !batch.Reset {
+		batch.Undecryptable = f.manager.undecryptableSince(r, f.undecryptableSent)
+		f.undecryptableSent += len(batch.Undecryptable)
+	}
 	return batch, nil
 }
 
@@ -199,25 +209,30 @@ func (st *eventStream) initialBatch(
 		return batch, receivedCount, nil
 	}
 
+	var page messageBatch
 	if batch.ScrollTo != 0 {
-		batch.Messages, batch.HasNewer, err = st.manager.loadAround(ctx, r, batch.ScrollTo, messagesBeforeTarget)
+		page, err = st.manager.loadAround(ctx, r, batch.ScrollTo, messagesBeforeTarget)
 
 		// The page starts messagesBeforeTarget sequence numbers before the target. Sequence numbers start at 1, so
 		// there may be older messages only if the target is higher than that.
-		batch.HasOlder = batch.ScrollTo > messagesBeforeTarget
+		page.HasOlder = batch.ScrollTo > messagesBeforeTarget
 	}
 
 	// Fall back on the newest page if there is no target, or nothing around it.
-	if len(batch.Messages) == 0 && err == nil {
+	if len(page.Messages) == 0 && err == nil {
 		batch.ScrollTo = 0
-		batch.HasNewer = false
-		batch.Messages, batch.HasOlder, err = st.manager.loadHistory(ctx, r, 0 /* newest page */)
+		page, err = st.manager.loadHistory(ctx, r, 0 /* newest page */)
 	}
+	batch.Messages = page.Messages
+	batch.HasOlder = page.HasOlder
+	batch.HasNewer = page.HasNewer
+	batch.Undecryptable = page.Undecryptable
 
 	// Cache the page, to show while the cluster is unavailable.
 	if err == nil {
 		st.manager.mu.Lock()
 		r.lastPage = slices.Clone(batch.Messages)
+		batch.IsUnused = r.appliedSeq == 0 && r.received == 0 && len(r.undecryptable) == 0
 		st.manager.mu.Unlock()
 	}
 	return batch, receivedCount, err

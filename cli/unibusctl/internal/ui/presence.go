@@ -2,7 +2,6 @@ package ui
 
 import (
 	"context"
-	"slices"
 
 	"unibus.internal/bus"
 )
@@ -14,9 +13,8 @@ type presenceSection struct {
 }
 
 func (rm *roomManager) isOwner(id bus.RoomID) bool {
-	rm.mu.Lock()
-	defer rm.mu.Unlock()
-	return rm.me != nil && slices.ContainsFunc(rm.me.Rooms, func(g bus.RoomGrant) bool { return g.Room == id && g.Role == bus.Owner })
+	grant, _ := rm.grantOf(id)
+	return grant.Role == bus.Owner
 }
 
 // loadPresence returns which of a room's members are connected. The result is empty if the user doesn't own the room.

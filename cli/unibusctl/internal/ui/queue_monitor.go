@@ -17,6 +17,7 @@ const (
 	consumerPollInterval = 6 * time.Second
 	sampleInterval       = 5 * time.Second // between two points of a graph
 	historyLength        = 15 * time.Minute
+	currentFiguresAge    = 30 * time.Second // older figures are shown only with their age
 
 	// The number of rooms that one poll reads, with up to two requests each. That leaves most of the user's
 	// rate limit for the page.
@@ -39,6 +40,7 @@ type queueMonitor struct {
 
 // roomQueues is the result of the last poll of one room.
 type roomQueues struct {
+	readAt      time.Time // zero: only history is known
 	dueAt       time.Time
 	err         error
 	queues      []bus.QueueStatus
@@ -97,8 +99,12 @@ func (m *queueMonitor) poll(ctx context.Context, grants []bus.RoomGrant) map[bus
 	defer m.polling.Unlock()
 
 	now := m.server.now()
+	sinceLastPoll := now.Sub(m.polledAt).Abs()
+	if sinceLastPoll > currentFiguresAge { // no page has shown the queues for a while
+		m.forgetFigures()
+	}
 	known := m.keepOnly(grants)
-	if now.Sub(m.polledAt).Abs() < queuePollInterval*3/4 {
+	if sinceLastPoll < queuePollInterval*3/4 {
 		return known // another browser tab has just polled
 	}
 	m.polledAt = now
@@ -119,7 +125,16 @@ func (m *queueMonitor) poll(ctx context.Context, grants []bus.RoomGrant) map[bus
 	return m.keepOnly(grants)
 }
 
-// keepOnly drops the cached results of rooms that aren't in grants, and returns a copy of the rest.
+// forgetFigures makes all rooms count as unread. It keeps the history for the graphs.
+func (m *queueMonitor) forgetFigures() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for id, r := range m.rooms {
+		m.rooms[id] = roomQueues{history: r.history}
+	}
+}
+
+// keepOnly drops the cached results of rooms that aren't in grants, and returns those of the rest that have been read.
 func (m *queueMonitor) keepOnly(grants []bus.RoomGrant) map[bus.RoomID]roomQueues {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -131,7 +146,10 @@ func (m *queueMonitor) keepOnly(grants []bus.RoomGrant) map[bus.RoomID]roomQueue
 		}
 	}
 	m.rooms = kept
-	return maps.Clone(kept)
+
+	read := maps.Clone(kept)
+	maps.DeleteFunc(read, func(_ bus.RoomID, r roomQueues) bool { return r.readAt.IsZero() })
+	return read
 }
 
 // readRoom polls one room's queues and, for an owner, its consumers, and caches the result. previous is the room's last
@@ -162,6 +180,7 @@ func (m *queueMonitor) readRoom(ctx context.Context, grant bus.RoomGrant, previo
 	}
 
 	// Poll a room that has nothing to show less often.
+	result.readAt = now
 	result.dueAt = now
 	if result.err == nil && len(result.queues)+len(result.consumers) == 0 {
 		result.dueAt = now.Add(emptyRoomInterval)

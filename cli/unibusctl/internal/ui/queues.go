@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
 	"unibus.internal/internal/wording"
 )
 
@@ -95,6 +96,8 @@ type queuesPage struct {
 	Consumers []consumerRow `json:"consumers"`
 	Unread    int           `json:"unread"` // number of rooms that haven't been polled yet
 	Failed    []string      `json:"failed"` // why rooms cannot be read
+
+	OldestRead *time.Time `json:"oldest_read,omitempty"` // when the oldest figures were read, if they are no longer current
 }
 
 // loadQueuesPage refreshes the cached queue status of those of the user's rooms that are due for it, and returns all
@@ -118,12 +121,17 @@ func buildQueuesPage(rooms map[bus.RoomID]roomQueues, now time.Time) queuesPage 
 			page.Failed = append(page.Failed, wording.Printable(fmt.Sprintf("%s: %v", id, r.err)))
 			continue
 		}
+		if now.Sub(r.readAt) > currentFiguresAge && len(r.queues)+len(r.consumers) > 0 {
+			page.OldestRead = earliest(page.OldestRead, r.readAt)
+		}
+
+		// Judge the figures as of when they were read. Jobs that were waiting then may be finished by now.
 		for _, q := range r.queues {
 			history := r.history[q.Name]
-			page.Queues = append(page.Queues, queueRow{q, worstQueueProblem(q, now), needsWorker(q, now), history[max(0, len(history)-maxListedPoints):]})
+			page.Queues = append(page.Queues, queueRow{q, worstQueueProblem(q, r.readAt), needsWorker(q, r.readAt), history[max(0, len(history)-maxListedPoints):]})
 		}
 		for _, c := range r.consumers {
-			page.Consumers = append(page.Consumers, consumerRow{c, id, consumerProblem(c, now)})
+			page.Consumers = append(page.Consumers, consumerRow{c, id, consumerProblem(c, r.readAt)})
 		}
 	}
 
@@ -233,6 +241,27 @@ type queueRepairRequest struct {
 	Jobs    []uint64   `json:"jobs"`
 	All     bool       `json:"all"`
 	Confirm bool       `json:"confirm"`
+	Through uint64     `json:"through"` // see messaging.DeadLetterExtent
+}
+
+// queueRequest names a queue.
+type queueRequest struct {
+	Room  bus.RoomID `json:"room"`
+	Queue string     `json:"queue"`
+}
+
+func measureDeadLetters(ctx context.Context, s *server, in queueRequest) (messaging.DeadLetterExtent, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	return messaging.MeasureDeadLetters(ctx, s.API.Client, in.Room, in.Queue)
+}
+
+// withProgress adds to the error of a retry or discard how many dead letters it had handled by then.
+func withProgress(result bus.DeadLetterResult, err error) (bus.DeadLetterResult, error) {
+	if err != nil && len(result.Done) > 0 {
+		err = fmt.Errorf("stopped after %s: %w", wording.Pluralize(len(result.Done), "dead letter"), err)
+	}
+	return result, err
 }
 
 // repairQueue performs the queue action named by in.Change. It continues even if the browser closes the request.
@@ -242,12 +271,12 @@ func repairQueue(ctx context.Context, s *server, in queueRepairRequest) (any, er
 	defer context.AfterFunc(s.runCtx, cancel)() // but stop when the web UI shuts down
 	defer s.queues.changed.notify()
 
-	selection := bus.DeadLetterSelection{Jobs: in.Jobs, All: in.All, Confirm: in.Confirm}
+	selection := bus.DeadLetterSelection{Jobs: in.Jobs, All: in.All, Confirm: in.Confirm, Through: in.Through}
 	switch in.Change {
 	case "retry":
-		return s.API.RetryDeadLetters(ctx, in.Room, in.Queue, selection)
+		return withProgress(s.API.RetryDeadLetters(ctx, in.Room, in.Queue, selection))
 	case "discard":
-		return s.API.DiscardDeadLetters(ctx, in.Room, in.Queue, selection)
+		return withProgress(s.API.DiscardDeadLetters(ctx, in.Room, in.Queue, selection))
 	case "pause":
 		return s.API.PauseQueue(ctx, in.Room, in.Queue)
 	case "resume":

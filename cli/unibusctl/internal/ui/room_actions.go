@@ -2,7 +2,6 @@ package ui
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"unibus.internal/bus"
@@ -67,6 +66,7 @@ type membershipRequest struct {
 	Role      bus.RoomRole          `json:"role"`
 	Topics    *bus.TopicPermissions `json:"topics"` // nil: unchanged, unless AllTopics is set
 	AllTopics bool                  `json:"all_topics"`
+	IsNew     bool                  `json:"is_new"` // the user must not be a member yet
 	expiryForm
 }
 
@@ -76,33 +76,11 @@ func (r membershipRequest) memberGrant(now time.Time) bus.MemberGrant {
 	return bus.MemberGrant{Role: r.Role, ExpiresAt: expiresAt, Topics: r.Topics, AllTopics: r.AllTopics, Replace: r.Permanent}
 }
 
-func setMembership(ctx context.Context, s *server, in membershipRequest) (bus.Change, error) {
+func setMembership(ctx context.Context, s *server, in membershipRequest) (memberChange, error) {
+	if err := s.checkNewMember(ctx, in); err != nil {
+		return memberChange{}, err
+	}
 	return s.addMember(ctx, in.Room, in.User, in.memberGrant(s.now()))
-}
-
-// temporaryAccessRequest asks for a role in a room.
-type temporaryAccessRequest struct {
-	Room  bus.RoomID   `json:"room"`
-	Role  bus.RoomRole `json:"role"`
-	Hours int          `json:"for"`  // how long the access lasts
-	Text  string       `json:"text"` // the reason
-}
-
-// requestAccess requests temporary access to a room.
-func requestAccess(ctx context.Context, s *server, in temporaryAccessRequest) (bus.Change, error) {
-	return s.API.RequestAccess(ctx,
-		bus.AccessRequest{Room: in.Room, Role: in.Role, Seconds: int64(in.Hours) * 3600, Why: in.Text})
-}
-
-// roomRequest names a room.
-type roomRequest struct {
-	Room bus.RoomID `json:"room"`
-}
-
-// listAccessRequests lists the access requests for one room, or for all rooms.
-func listAccessRequests(ctx context.Context, s *server, in roomRequest) (any, error) {
-	all, err := s.API.AccessRequests(ctx, in.Room)
-	return map[string]any{"requests": all}, err
 }
 
 // roomUserRequest names a user in a room.
@@ -111,20 +89,7 @@ type roomUserRequest struct {
 	User string     `json:"user"`
 }
 
-// approveAccessRequest gives a user the membership that they have requested.
-func approveAccessRequest(ctx context.Context, s *server, in roomUserRequest) (bus.Change, error) {
-	grant, err := s.API.RequestedGrant(ctx, in.Room, in.User)
-	if err != nil {
-		return bus.Change{}, err
-	}
-	return s.addMember(ctx, in.Room, in.User, grant)
-}
-
-func denyAccessRequest(ctx context.Context, s *server, in roomUserRequest) (bus.Change, error) {
-	return s.API.DenyAccessRequest(ctx, in.Room, in.User)
-}
-
-// removeMember removes a member. It is also used to leave a room or to decline an invitation.
+// removeMember removes a member. It is also used to leave a room or to decline or withdraw an invitation.
 func removeMember(ctx context.Context, s *server, in roomUserRequest) (bus.Change, error) {
 	isEncrypted := s.isEncrypted(in.Room)
 	change, err := s.API.RemoveMember(ctx, in.Room, in.User)
@@ -157,30 +122,44 @@ func revokeHook(ctx context.Context, s *server, in hookRequest) (bus.Change, err
 	return s.API.RevokeHook(ctx, in.Room, in.Name)
 }
 
+// memberChange is the result of adding a member.
+type memberChange struct {
+	bus.Change
+	KeyCommand string `json:"key_command,omitempty"` // an owner must run it before the member gets the room's key
+}
+
 // addMember adds a user to a room, and shares the room key if the room is encrypted.
-func (s *server) addMember(ctx context.Context, id bus.RoomID, user string, grant bus.MemberGrant) (bus.Change, error) {
-	if s.isEncrypted(id) {
-		change, _, err := s.Bus.Keys.AdmitMember(ctx, id, user, grant)
-		return change, err
+func (s *server) addMember(ctx context.Context, id bus.RoomID, user string, grant bus.MemberGrant) (result memberChange, err error) {
+	own, isMember := s.manager.grantOf(id)
+	if own.Encrypted {
+		result.Change, _, err = s.Bus.Keys.AdmitMember(ctx, id, user, grant)
+		return result, err
 	}
-	return s.API.AdmitMember(ctx, id, user, grant)
+
+	if !isMember { // an admin, who has no key to share
+		room, err := s.API.RoomInfo(ctx, id)
+		if err != nil {
+			return result, err
+		}
+		if room.Encrypted {
+			result.KeyCommand = bus.Command("unibusctl room rekey %s --admit %s", id, user)
+		}
+	}
+	result.Change, err = s.API.AdmitMember(ctx, id, user, grant)
+	return result, err
 }
 
 // isEncrypted reports whether the room is encrypted and the user is a member.
 func (s *server) isEncrypted(id bus.RoomID) bool {
-	s.manager.mu.Lock()
-	defer s.manager.mu.Unlock()
-	return s.manager.me != nil && slices.ContainsFunc(s.manager.me.Rooms,
-		func(g bus.RoomGrant) bool { return g.Room == id && g.Encrypted })
+	grant, _ := s.manager.grantOf(id)
+	return grant.Encrypted
 }
 
 // isUnencrypted reports whether the user is a member of the room, and the room is not encrypted. Only then may
 // drafts be written to disk.
 func (s *server) isUnencrypted(id bus.RoomID) bool {
-	s.manager.mu.Lock()
-	defer s.manager.mu.Unlock()
-	return s.manager.me != nil && slices.ContainsFunc(s.manager.me.Rooms,
-		func(g bus.RoomGrant) bool { return g.Room == id && !g.Encrypted })
+	grant, isMember := s.manager.grantOf(id)
+	return isMember && !grant.Encrypted
 }
 
 // withHookSecret makes an action of a handler that creates a hook's secret. The browser receives the secret only in this

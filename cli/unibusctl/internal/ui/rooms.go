@@ -52,10 +52,11 @@ type message struct {
 	Mine       bool      `json:"mine"`
 	Topic      string    `json:"topic"`
 	Text       string    `json:"text"`
-	Exact      string    `json:"exact,omitempty"` // see displayText
-	Size       int       `json:"size"`            // bytes of the whole message
-	Complete   bool      `json:"whole"`           // Text is the whole message
-	Late       bool      `json:"late,omitempty"`  // it was stored while this process had no connection
+	Exact      string    `json:"exact,omitempty"`  // see displayText
+	Binary     []byte    `json:"binary,omitempty"` // the payload, if it is short, isn't text, and can't be read from the room again
+	Size       int       `json:"size"`             // bytes of the whole message
+	Complete   bool      `json:"whole"`            // Text is the whole message
+	Late       bool      `json:"late,omitempty"`   // it was stored while this process had no connection
 
 	Alerts []alertGroup `json:"alerts,omitempty"` // alerts that the message reports
 	Order  string       `json:"order,omitempty"`  // see protocol.OrderHeader
@@ -67,6 +68,8 @@ type message struct {
 // position returns the read position of a message: its sequence in a durable room, and
 // otherwise its Index.
 func (m message) position() uint64 { return cmp.Or(m.Seq, m.Index) }
+
+func (m message) cachedBytes() int { return len(m.Text) + len(m.Exact) + len(m.Binary) }
 
 // roomManager subscribes to all of the user's rooms, and caches their recent messages. It is safe for concurrent
 // use.
@@ -101,6 +104,7 @@ type room struct {
 	readCursor      uint64        // read position
 	skipped         bus.Sequences // the numbers that restores had skipped at the time of the subscription
 	deleted         []uint64      // sequence numbers of the messages deleted since the subscription
+	undecryptable   []uint64      // likewise, of those that the subscription could not decrypt
 	notification    *notification // the latest notification; nil: none since the subscription
 
 	newestAt time.Time // when the newest message that a page may have shown was stored
@@ -199,6 +203,10 @@ func (rm *roomManager) setCallbacks(cfg *client.DialConfig, stop context.CancelC
 	cfg.OnRooms = func([]bus.RoomGrant) { rm.server.accessChanged.notify(); rm.syncNeeded.notify() }
 	cfg.OnInvited = func(bus.RoomInvitation) { rm.syncNeeded.notify() }
 	cfg.OnMissed = func(id bus.RoomID, reason error) {
+		// A durable room's page marks undecryptable messages where they are missing.
+		if grant, _ := rm.grantOf(id); bus.CodeOf(reason) == bus.Invalid && grant.Durable {
+			return
+		}
 		rm.recordMissed(id, reason)
 		if bus.CodeOf(reason) == bus.Conflict { // the room was restored from a backup
 			rm.resubscribe(id)
@@ -332,8 +340,10 @@ func (rm *roomManager) openRoom(ctx context.Context, conn *client.Conn, id bus.R
 		Room: opened, members: map[bus.UserKey]bus.MemberInfo{bus.SystemKey(): {Handle: bus.SystemHandle}},
 		lookedUpAt: map[bus.UserKey]time.Time{},
 	}
-	r.sub, err = opened.Subscribe(reqCtx, client.SubscribeOptions{OnHidden: func(seq uint64) { rm.handleDeleted(r, seq) }},
-		func(m client.Message) { rm.handleMessage(r, m) })
+	options := client.SubscribeOptions{
+		OnHidden: func(seq uint64) { rm.handleDeleted(r, seq) }, OnGap: func(gap client.Gap) { rm.recordGap(r, gap) },
+	}
+	r.sub, err = opened.Subscribe(reqCtx, options, func(m client.Message) { rm.handleMessage(r, m) })
 	if err != nil {
 		return nil, err
 	}
@@ -360,9 +370,9 @@ func (rm *roomManager) handleMessage(r *room, m client.Message) {
 	shown.Late = m.Seq > 0 && (rm.status == client.Disconnected || m.Time.Before(rm.statusChangedAt)) // it was stored while this process was disconnected
 
 	r.recent = append(r.recent, shown)
-	r.recentBytes += len(shown.Text) + len(shown.Exact)
+	r.recentBytes += shown.cachedBytes()
 	for r.isCacheOverfull() {
-		r.recentBytes -= len(r.recent[0].Text) + len(r.recent[0].Exact)
+		r.recentBytes -= r.recent[0].cachedBytes()
 		r.recent[0] = message{} // frees the text, because the array outlives the slice
 		r.recent = r.recent[1:]
 	}
@@ -402,7 +412,7 @@ func (rm *roomManager) handleDeleted(r *room, seq uint64) {
 	// newest.
 	for i, m := range r.recent {
 		if m.Seq == seq {
-			r.recentBytes -= len(m.Text) + len(m.Exact)
+			r.recentBytes -= m.cachedBytes()
 			r.recent[i].Text = ""
 			r.recent[i].Exact = ""
 			r.recent[i].Alerts = nil
@@ -440,6 +450,9 @@ func (rm *roomManager) convertMessage(m client.Message) message {
 		converted.Text, converted.Exact = displayText(string(text))
 	} else {
 		converted.Complete = false // binary data isn't shown
+		if m.Seq == 0 && len(body) <= maxTextBytes {
+			converted.Binary = slices.Clone(body)
+		}
 	}
 	return converted
 }
@@ -463,6 +476,18 @@ func (rm *roomManager) findRoom(id bus.RoomID) (*room, error) {
 		return nil, e
 	}
 	return nil, bus.E(bus.Unavailable, "room %s is not available yet", id)
+}
+
+// grantOf returns the user's membership of a room. isMember is also false until the user's rooms are known.
+func (rm *roomManager) grantOf(id bus.RoomID) (grant bus.RoomGrant, isMember bool) {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
+	if rm.me != nil {
+		if i := slices.IndexFunc(rm.me.Rooms, func(g bus.RoomGrant) bool { return g.Room == id }); i >= 0 {
+			return rm.me.Rooms[i], true
+		}
+	}
+	return bus.RoomGrant{}, false
 }
 
 // awaitRoom is like findRoom, but waits until a new room is subscribed or ctx is canceled.
@@ -532,31 +557,37 @@ func (rm *roomManager) cachedHistory(r *room) []message {
 }
 
 // loadHistory reads one page of a durable room's messages: those before sequence number beforeSeq, or the newest if
-// beforeSeq is 0. more is true if there may be older messages. Each sender's messages are in the order in which they
-// were sent.
-func (rm *roomManager) loadHistory(ctx context.Context, r *room, beforeSeq uint64) (page []message, more bool, err error) {
+// beforeSeq is 0.
+func (rm *roomManager) loadHistory(ctx context.Context, r *room, beforeSeq uint64) (batch messageBatch, err error) {
+	history := &historyReader{api: rm.server.API.Client, room: r}
 	var stored []client.Message
+	var hasOlder bool
 	if beforeSeq == 0 {
-		stored, more, err = readNewest(ctx, r)
+		stored, hasOlder, err = history.readNewest(ctx)
 	} else {
-		stored, more, err = readBefore(ctx, r.Room, beforeSeq)
+		stored, hasOlder, err = history.readBefore(ctx, beforeSeq)
 	}
 	if err != nil {
-		return nil, false, err
+		return messageBatch{}, err
 	}
+	return messageBatch{Messages: rm.convertPage(ctx, r, stored), HasOlder: hasOlder, Undecryptable: history.undecryptable}, nil
+}
 
-	page = []message{}
+// convertPage prepares stored messages for the browser. It puts each sender's messages into the order in which they were
+// sent, which can differ from the stored order.
+func (rm *roomManager) convertPage(ctx context.Context, r *room, stored []client.Message) []message {
+	page := []message{}
 	for _, m := range client.Ordered(stored) {
 		page = append(page, rm.convertMessage(m))
 	}
 	rm.setSenderNames(ctx, r, page)
-	return page, more, nil
+	return page
 }
 
 // readNewest reads the newest page of a durable room's messages. more is true if there may be older ones.
-func readNewest(ctx context.Context, r *room) (stored []client.Message, more bool, err error) {
+func (h *historyReader) readNewest(ctx context.Context) (stored []client.Message, more bool, err error) {
 	// A single query is usually enough.
-	stored, err = r.History(ctx, client.MessageQuery{Newest: true, Limit: pageSize})
+	stored, err = h.read(ctx, client.MessageQuery{Newest: true, Limit: pageSize})
 	if err != nil {
 		return nil, false, err
 	}
@@ -565,7 +596,7 @@ func readNewest(ctx context.Context, r *room) (stored []client.Message, more boo
 	}
 
 	// The newest messages may all have been deleted, so search backwards from the end of the room.
-	end, newestAt, err := r.Cursor(ctx, client.FromNow())
+	end, newestAt, err := h.room.Cursor(ctx, client.FromNow())
 	if err != nil {
 		return nil, false, err
 	}
@@ -575,38 +606,33 @@ func readNewest(ctx context.Context, r *room) (stored []client.Message, more boo
 	if !newestAt.IsZero() || end == 0 {
 		return nil, false, nil
 	}
-	return readBefore(ctx, r.Room, end)
+	return h.readBefore(ctx, end)
 }
 
 // loadAround reads one page of a durable room's messages that includes targetSeq, with about lead older messages for
-// context. For example, with targetSeq 100 and lead 20, the page starts at 81. hasNewer is true if there may be
-// messages after the page.
-func (rm *roomManager) loadAround(ctx context.Context, r *room, targetSeq, lead uint64) (page []message, hasNewer bool, err error) {
+// context. For example, with targetSeq 100 and lead 20, the page starts at 81.
+func (rm *roomManager) loadAround(ctx context.Context, r *room, targetSeq, lead uint64) (batch messageBatch, err error) {
+	history := &historyReader{api: rm.server.API.Client, room: r}
 	after := targetSeq - min(targetSeq, lead) // targetSeq - lead, but not below 0
-	stored, err := r.History(ctx, client.MessageQuery{After: after, Limit: pageSize})
+	stored, err := history.read(ctx, client.MessageQuery{After: after, Limit: pageSize})
 	if err != nil {
-		return nil, false, err
+		return messageBatch{}, err
 	}
-
-	// Put each sender's messages into the order in which they were sent, which can differ from the stored order.
-	page = []message{}
-	for _, m := range client.Ordered(stored) {
-		page = append(page, rm.convertMessage(m))
-	}
-	rm.setSenderNames(ctx, r, page)
+	batch = messageBatch{Messages: rm.convertPage(ctx, r, stored), Undecryptable: history.undecryptable}
 
 	// After a full page, assume that there are newer messages. A short page proves nothing, because pages also have a
 	// limit in bytes, and omit what can't be decrypted. So ask for one more message to find out.
 	if n := len(stored); n > 0 && n < pageSize {
 		stored, err = r.History(ctx, client.MessageQuery{After: stored[n-1].Seq, Limit: 1})
 	}
-	return page, len(stored) > 0, err
+	batch.HasNewer = len(stored) > 0
+	return batch, err
 }
 
 // readBefore reads up to pageSize stored messages that immediately precede sequence number before. more is true if
 // there may be older ones. Deleted and expired messages leave gaps, so it searches further back until it finds some.
-func readBefore(ctx context.Context, r *client.Room, before uint64) (messages []client.Message, more bool, err error) {
-	skipped, err := r.Skipped(ctx)
+func (h *historyReader) readBefore(ctx context.Context, before uint64) (messages []client.Message, more bool, err error) {
+	skipped, err := h.room.Skipped(ctx)
 	if err != nil {
 		return nil, false, err
 	}
@@ -617,7 +643,7 @@ func readBefore(ctx context.Context, r *client.Room, before uint64) (messages []
 
 		// Read forwards up to before, keeping the last pageSize messages.
 		for cursor := after; ; {
-			page, err := r.History(ctx, client.MessageQuery{After: cursor, Limit: pageSize})
+			page, err := h.read(ctx, client.MessageQuery{After: cursor, Limit: pageSize})
 			if err != nil {
 				return nil, false, err
 			}

@@ -46,8 +46,12 @@ func buildIndexPage() (page []byte, policy string) {
 	return page, fmt.Sprintf(contentSecurityPolicy, base64.StdEncoding.EncodeToString(digest[:]))
 }
 
-// unauthenticatedReadTimeout limits the time to send a request without a session. Any local process could otherwise
-// hold connections open forever.
+// idleTimeout limits the wait for a connection's next request. That includes the first, because a busy browser may open
+// a connection long before it uses it, and doesn't load a script again if the connection is closed by then.
+const idleTimeout = time.Minute
+
+// unauthenticatedReadTimeout limits the time to send a request's body without a session. Any local process could
+// otherwise hold connections open forever.
 const unauthenticatedReadTimeout = 3 * time.Second
 
 // maxBodyBytes limits the body of every request except a file upload. It allows for the JSON encoding of a 1 MB message.
@@ -87,6 +91,7 @@ type server struct {
 	monitor       *clusterMonitor
 	queues        *queueMonitor
 	prefs         *prefsStore
+	sent          sentMessages
 	accountConns  accountConns
 	directory     userDirectory
 	runCtx        context.Context // the context of Run: it ends the open streams
@@ -140,7 +145,7 @@ func Run(ctx context.Context, c Console, o Options) error {
 	go s.printLinksOnEnter(ctx)
 
 	httpServer := &http.Server{
-		Handler: s.handler(), ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: maxRequestHeaderBytes,
+		Handler: s.handler(), ReadHeaderTimeout: idleTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxRequestHeaderBytes,
 		BaseContext: func(net.Listener) context.Context { return ctx },
 	}
 	workers.Go(func() { shutDownWhenDone(ctx, httpServer) })
@@ -239,7 +244,7 @@ func (s *server) handler() http.Handler {
 
 	// Apply the security headers and the origin check to every request.
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !s.checkAndRenewSession(r) { // only without a session, because a deadline would break the event stream
+		if hasSession := s.checkAndRenewSession(r); !hasSession && r.ContentLength != 0 {
 			_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(unauthenticatedReadTimeout))
 		}
 		h := w.Header()

@@ -293,7 +293,7 @@ func (s *State) Messages(act Action, targets []Alert) (out []client.OutgoingMess
 		}
 
 		m := client.OutgoingMessage{
-			Topic: topicAlert + "." + string(act.Verb), Data: []byte(describeAction(act, chunk)),
+			Topic: act.Verb.Topic(), Data: []byte(describeAction(act, chunk)),
 			Header: nats.Header{verbHeader: {string(act.Verb)}, selectionHeader: {selection.String()}},
 		}
 		if act.Verb == Ack || act.Verb == Snooze {
@@ -325,6 +325,9 @@ func describeAction(act Action, targets []*Alert) string {
 	}
 	return strings.TrimSpace(act.By + " " + text)
 }
+
+// Topic returns the topic on which the action is published.
+func (v Verb) Topic() string { return topicAlert + "." + string(v) }
 
 // Past returns the verb in the past tense.
 func (v Verb) Past() string {

@@ -14,6 +14,7 @@ import * as fleets from "./fleets.js";
 import * as connections from "./connections.js";
 import * as directory from "./directory.js";
 import * as named from "./names.js";
+import * as requests from "./requests.js";
 import * as notes from "./notes.js";
 import { foreign } from "./parts.js";
 import { watched } from "./said.js";
@@ -87,7 +88,8 @@ async function listen() {
       if (r.status === 401) return closed();
       if (!r.ok) throw r.status;
       if (!isProven(r)) return ended();
-      lost = 0;
+      lost = lag = 0;
+      opened = Date.now();
       const lines = r.body.pipeThrough(new TextDecoderStream()).getReader();
       for (let rest = ""; ;) {
         const { value, done } = await lines.read();
@@ -118,7 +120,9 @@ async function breathe() {
 }
 
 function heard(e) {
+  if (e.is === "beat") lag = Math.max(0, Date.now() - opened - e.data);
   beat();
+  if (lag > mostLag) return listen(); // a new stream begins with the current data
   if (e.is === "end") return ended(e.fault);
   if (e.is === "rest") {
     over = true;
@@ -140,7 +144,8 @@ function heard(e) {
     if (top.me && pages[page].forbidden?.(top)) return location.replace(top.home ? "#/accounts/" + top.home : "#/rooms");
   }
   fires.heard(e);
-  if (e.is === "fires") frame();
+  if (e.is === "requests") requests.heard(e);
+  if (e.is === "fires" || e.is === "requests") frame();
   put(notes.allow(top));
   notes.heard(top, place()[0] === "rooms" && place()[1].split("/")[0]); // also at a beat: a call may have had to wait
   if (e.is !== "beat") pages[place()[0]]?.heard(e, top);
@@ -149,9 +154,11 @@ function heard(e) {
 // -- The bar for a page that gets no more events --
 
 let last = Date.now();
+let opened, lag = 0; // when the stream began, and how long its events take to get here
+const mostLag = 30000, mostSilence = 5000;
 const still = el("div", { class: "gone", role: "alert" });
 const bar = (...what) => { still.replaceChildren(...what); document.body.prepend(still); };
-function beat() { last = Date.now(); if (!over) still.remove(); }
+function beat() { last = Date.now() - lag; if (!over && lag <= mostSilence) still.remove(); }
 function ended(fault) {
   over = true; forget(); notes.end();
   bar(el("b", {}, fault ? "Your access is revoked." : "unibusctl ui has ended."), fault ? trouble(fault) : "What you see is from " + time(last) + ". Start it again:", fault ? "" : cmd("unibusctl ui"));
@@ -159,7 +166,7 @@ function ended(fault) {
 setInterval(() => {
   tick();
   for (const t of $$("[data-heard]")) t.textContent = Date.now() - last < 2500 ? "just now" : Math.round((Date.now() - last) / 1000) + "s ago";
-  if (!over && Date.now() - last > 5000 && sessionStorage.session) bar(el("b", {}, "No updates since " + time(last) + "."), "The unibusctl ui process is not responding.");
+  if (!over && Date.now() - last > mostSilence && sessionStorage.session) bar(el("b", {}, "No updates since " + time(last) + "."), lag > mostSilence ? "Updates reach this page late." : "The unibusctl ui process is not responding.");
 }, 1000);
 
 // -- The frame --
@@ -167,9 +174,11 @@ setInterval(() => {
 const links = { disconnected: "Offline", refused: "Access denied", suspended: "Suspended" };
 function frame() {
   const at = place()[0], unread = top.rooms.reduce((n, r) => n + r.unread, 0);
+  const toAnswer = top.invited.length + requests.pending.list.length;
   const listed = top.inspects ? forOperators : may().filter(p => !pages[p].under);
   put(el("nav", { id: "nav", "aria-label": "Pages" }, listed.map(p => el("a", { href: "#/" + p, "aria-current": p === (listed.includes(at) ? at : pages[at].under) && "page" },
-    p === "queues" && innerWidth <= 900 ? "Queues" : names[p], p === "rooms" && unread > 0 && el("span", { class: "count", "aria-label": unread + " unread" }, unread > 99999 ? "99,999+" : unread)))));
+    p === "queues" && innerWidth <= 900 ? "Queues" : names[p], p === "rooms" && unread > 0 && el("span", { class: "count", "aria-label": unread + " unread" }, unread > 99999 ? "99,999+" : unread),
+    p === "rooms" && toAnswer > 0 && el("span", { class: "count to-answer", "aria-label": toAnswer + " to answer", title: "Invitations and access requests" }, toAnswer + "?")))));
   const bad = top.dots.some(d => d === "down") || top.off;
   put(el("a", { id: "glance", class: "glance", href: "#/cluster", data: top.short ? { is: bad ? "down" : "sick" } : {} },
     dots(top.dots, top.off), top.short ? el("b", {}, top.short) : el("span", { class: "sr" }, "All nodes are healthy")));
@@ -216,8 +225,8 @@ $(".skip").onclick = e => { e.preventDefault(); $("#main").focus(); };
 const say = el("p", { class: "sr", role: "status" });
 async function copy(button) {
   const code = $("code, pre", button.parentNode);
-  await navigator.clipboard.writeText(button.parentNode.whole?.() ?? code.textContent).catch(() => getSelection().selectAllChildren(code));
-  button.textContent = "Copied"; say.textContent = "Copied: " + code.textContent;
+  button.textContent = await navigator.clipboard.writeText(button.parentNode.whole?.() ?? code.textContent).then(() => "Copied", () => { getSelection().selectAllChildren(code); return "Not copied"; });
+  say.textContent = button.textContent + ": " + code.textContent;
   setTimeout(() => button.textContent = "Copy", 1500);
 }
 document.addEventListener("click", e => { const b = e.target.closest("[data-copy], .fixed > button"); if (b) copy(b); });

@@ -1,13 +1,14 @@
 // Members, hooks and files of the room that is shown.
-import { el, put, cmd, ask, field, choice, hooks, doubt, suggest, sentence, when, size } from "./dom.js";
+import { el, put, cmd, ask, field, choice, hooks, doubt, suggest, sentence, when } from "./dom.js";
 import { act } from "./call.js";
 import { usernameSuggestions } from "./grant.js";
 import { describeRenewal, revealHookSecret } from "./webhooks.js";
 import { here } from "./here.js";
 import { memberLists } from "./members.js";
-import { previewMembership } from "./membership.js";
+import { afterAdding, previewMembership, removalWarnings } from "./membership.js";
 import { describeTopics, readTopics, topicFields } from "./topics.js";
-import { get } from "./write.js";
+import { fileList } from "./files.js";
+import { fixedPreview } from "./preview.js";
 
 const does = { reader: "reader", writer: "writer", owner: "owner" };
 const right = m => el("small", {}, does[m.role], m.topics && ", some topics", m.expires_at && ` until ${when(m.expires_at)}`,
@@ -28,15 +29,17 @@ export function beside() {
     el("h2", {}, "Members"),
     lists.people,
     may && el("button", { id: "add", class: "btn add", onclick: add }, "Add a member"),
-    about.encrypted && [el("h2", {}, "Room fingerprint"), about.say ? el("p", {}, sentence(about.say)) : about.keyed ?
+    about.invited.length > 0 && [el("h2", {}, "Invited"), el("ul", { id: "invited" }, about.invited.map(m => el("li", { class: "asked" }, el("span", {}, el("bdi", {}, m.handle), right(m)),
+      el("span", { class: "row" }, el("button", { id: "withdraw-" + m.nkey, class: "btn", onclick: () => withdraw(m) }, "Withdraw"))))),
+      about.encrypted && el("p", { class: "soft" }, "They can't read what is sent before they accept, unless an owner shares the earlier keys.")],
+    about.files && about.encrypted && [el("h2", {}, "Room fingerprint"), about.say ? el("p", {}, sentence(about.say)) : about.keyed ?
       el("p", {}, "Compare it with other members by voice: ", el("b", { class: "num" }, about.number)) : el("p", {}, "You will get the room's key as soon as an owner is online."),
     about.appointed?.length > 0 && el("div", { class: "fault", role: "alert" }, about.appointed.map(a => el("p", {}, el("bdi", {}, a.admin), " has appointed ", el("bdi", {}, a.owner), ` as an owner, ${when(a.at)}. They can read all messages sent since then.`)),
       el("p", {}, "Ask them why. If this was intended, run:"), cmd(about.verify))],
-    about.durable && !about.encrypted && (may || about.hooks.length > 0) && [el("h2", {}, "Webhooks"),
+    about.files && about.durable && !about.encrypted && (may || about.hooks.length > 0) && [el("h2", {}, "Webhooks"),
       el("ul", {}, about.hooks.map(h => el("li", {}, may ? el("button", { id: "hook-" + h.name, class: "btn add", onclick: () => hook(h) }, h.name, reads(h), oldSecret(h), expired(h) && el("small", {}, el("b", {}, "expired"))) : el("span", {}, h.name, reads(h), oldSecret(h), expired(h) && el("small", {}, el("b", {}, "expired")))))),
       may && el("button", { id: "new-hook", class: "btn add", onclick: () => hook() }, "Add a webhook")],
-    el("h2", {}, limits ? "Your topics" : "Files"),
-    limits ? el("p", { class: "soft" }, `You ${describeTopics(limits)}.`) : about.files.length ? el("ul", {}, about.files.map(f => el("li", {}, el("button", { id: "file-" + f.name, class: "btn add", onclick: e => get(e.currentTarget, f.name) }, el("bdi", {}, f.name), el("small", {}, size(f.size)))))) : el("p", { class: "soft" }, "None yet"),
+    limits ? [el("h2", {}, "Your topics"), el("p", { class: "soft" }, `You ${describeTopics(limits)}.`)] : about.files && [el("h2", {}, "Files"), fileList(about.files)],
     lists.machines));
 }
 
@@ -70,23 +73,28 @@ function add() {
   const { room, top } = here;
   const name = el("input", { name: "user", required: true, autocomplete: "off" });
   const user = top.inspects ? [name, usernameSuggestions(name)] : suggest(name, act("people").catch(() => []));
-  const request = form => ({ room, user: form.elements.user.value.trim(), role: form.elements.role.value, for: +form.elements.for.value, ...readTopics(form) });
+  const request = form => ({ room, is_new: true, user: form.elements.user.value.trim(), role: form.elements.role.value, for: +form.elements.for.value, ...readTopics(form) });
   const box = ask({
     title: "Add a member to " + room, yes: "Add",
-    text: `${top.admin ? "" : "They get an invitation first. "}A former member keeps the limits on their topics, unless you set others.`,
+    text: `${top.admin ? "" : "They get an invitation first. "}${here.about.encrypted ? "They can read only what is sent after they join. " : here.about.durable ? "They can also read what the room has already stored. " : ""}A former member keeps the limits on their topics, unless you set others.`,
     fields: [field("Name", user), field("Role", choice("role", { reader: "reader", writer: "writer", owner: "owner" }, "writer")), ends(), ...(here.about.encrypted ? [] : topicFields())],
     act: async (form, out) => {
-      const change = await act("add", request(form));
-      if (change.invited) { out.replaceChildren(el("p", {}, "They are invited, and become a member once they accept.")); return true; }
+      const left = afterAdding(await act("add", request(form)));
+      if (left.length) { out.replaceChildren(...left); return true; }
     },
   });
   previewMembership(box, request);
 }
 
+function withdraw(m) {
+  const { room } = here;
+  ask({ title: `Withdraw the invitation of ${m.handle}?`, text: "They can no longer accept it. If they have just done so, they are removed from the room.", yes: "Withdraw", keep: "Keep", bad: true, act: async () => { await act("remove", { room, user: m.nkey }); } });
+}
+
 function member(m, may) {
   const { room, top } = here;
   const self = m.nkey === top.nkey;
-  if (self) return ask({ title: `Leave ${room}?`, text: "Only an owner or an admin can bring you back.", yes: "Leave", keep: "Stay", bad: true, act: async () => { await act("remove", { room, user: m.nkey }); location.hash = "#/rooms"; } });
+  if (self) return ask({ title: `Leave ${room}?`, text: "Only an owner or an admin can bring you back.", fields: [fixedPreview(() => removalWarnings(room, m.nkey))], yes: "Leave", keep: "Stay", bad: true, act: async () => { await act("remove", { room, user: m.nkey }); location.hash = "#/rooms"; } });
   const how = choice("role", { reader: "reader", writer: "writer", owner: "owner", "": "none: remove from the room" }, m.role);
   const end = m.expires_at ? when(m.expires_at) : m.by_group ? "with their group" : "";
   const request = form => {
@@ -104,6 +112,12 @@ function member(m, may) {
       const left = [hooks(change), doubt(change)].filter(Boolean);
       if (left.length) { out.replaceChildren(...left); return true; }
     },
+  });
+  how.addEventListener("input", () => {
+    const go = box.querySelector(".main");
+    if (!go) return;
+    go.textContent = how.value ? "Change" : "Remove";
+    go.classList.toggle("bad", !how.value);
   });
   previewMembership(box, request);
 }

@@ -1,6 +1,7 @@
 // What fires now, above every page: the worst first, since when, and who has it.
 import { $, $$, el, put, ask, past, trouble, when, lasts } from "./dom.js";
 import { act } from "./call.js";
+import { here } from "./here.js";
 import { anchor } from "./text.js";
 
 // On a small laptop the banner keeps to three rows, so that the conversation has room.
@@ -12,10 +13,11 @@ const looks = ["plate bad", "plate warn", "plate"];
 
 let groups = [], known = false, hidden = false, all = false;
 let staleSince = 0;        // since when the cluster does not answer; 0: it does
-let firing = new Set();    // IDs of the alerts that fire
+let firing = new Set();    // rooms and IDs of the alerts that fire
 const opened = new Set();  // groups of which the person sees all alerts
 const failed = new Map();  // why an action has failed
 
+const may = (g, verb) => g.verbs?.includes(verb);
 const nameOf = g => g.room + " " + g.id;
 
 export function heard(e) {
@@ -25,7 +27,7 @@ export function heard(e) {
   if (e.data.groups.some(g => g.rank === 0 && g.waiting && !before.has(nameOf(g)))) hidden = false;
   groups = e.data.groups;
   known = e.data.known;
-  firing = new Set(groups.flatMap(g => g.alarms.map(a => a.id)));
+  firing = new Set(groups.flatMap(g => g.alarms.map(a => g.room + " " + a.id)));
   draw();
   for (const box of $$(".alert")) still(box);
 }
@@ -69,24 +71,24 @@ function row(g) {
         g.says !== g.name && [el("bdi", {}, g.name), " "], "in " + g.room)),
     el("span", { class: "since" }, el("time", { dateTime: g.since }, "since " + when(g.since)), g.links && el("span", { class: "wide" }, " ", link(g.links[0], true))),
     el("span", { class: "has" + (g.waiting ? "" : " soft") }, has(g)),
-    g.which && g.waiting > 0 && button(g, "ack", "Acknowledge"),
+    g.waiting > 0 && button(g, "ack", "Acknowledge"),
     failed.has(id) && trouble(failed.get(id)),
     open && el("div", { class: "more-about" }, actions(g),
       el("p", {}, "Last seen ", past(g.heard), " ago. ", el("a", { href: `#/rooms/${g.room}/${g.seq}` }, "See it in " + g.room)), details(g)));
 }
 
-const actions = g => g.which && el("p", { class: "actions" },
+const actions = g => g.verbs && el("p", { class: "actions" },
   g.waiting > 0 && button(g, "snooze", "Snooze for 1 h"),
   g.snoozed && !g.waiting && button(g, "ack", "Acknowledge"),
   (g.by || g.snoozed) && button(g, "unack", g.by ? "Unacknowledge" : "End snooze"),
-  el("button", { id: "resolve-" + nameOf(g), class: "btn", data: { which: g.which }, onclick: () => ask({
-    title: `Resolve ${g.n > 1 ? g.n + " alerts" : "this alert"}?`, yes: "Resolve", text: "This stops the paging. If the monitoring system reports an alert again, it reopens.",
+  may(g, "resolve") && el("button", { id: "resolve-" + nameOf(g), class: "btn", data: { which: g.which }, onclick: () => ask({
+    title: `Resolve ${g.n > 1 ? g.n + " alerts" : "this alert"}?`, yes: "Resolve", text: "This stops the paging for everyone, and can't be undone. If the monitoring system reports an alert again, it reopens.",
     act: async () => { await act("alert", { room: g.room, verb: "resolve", which: g.which }); },
   }) }, "Resolve"));
 
 // The selection is an attribute too, so that put replaces a button whose alerts have changed.
 // The second click of a double one is ignored: by then another alert has moved under the pointer.
-const button = (g, verb, label, which = g.which, look = "btn") => el("button", {
+const button = (g, verb, label, which = g.which, look = "btn") => may(g, verb) && el("button", {
   id: `${verb}-${g.room} ${which.split("_")[1]}`, class: look, data: { which }, onclick: e => e.detail > 1 || respond(e.target, g, verb, which),
 }, label);
 
@@ -107,7 +109,7 @@ function link(address, isShort) {
 // details shows the description and the links of a group, and in what its alerts differ.
 function details(g) {
   const item = a => el("li", {}, el("bdi", {}, a.own || a.says), a.by && el("small", {}, ` acknowledged by ${a.by}`), a.snoozed && el("small", {}, ` snoozed by ${a.snoozed}`),
-    g.room && g.which && !a.by && g.n > 1 && [" ", button(g, "ack", "Acknowledge this one", a.which, "btn add")]);
+    g.room && !a.by && g.n > 1 && [" ", button(g, "ack", "Acknowledge this one", a.which, "btn add")]);
   return [g.description && el("p", { dir: "auto" }, g.description),
     g.links && el("p", { class: "links" }, g.links.map(l => [link(l), " "])),
     g.shared && el("p", { class: "soft labels" }, g.shared),
@@ -128,10 +130,11 @@ export const boxes = m => m.alerts.map(g => {
 const fact = (name, what) => el("div", {}, el("dt", {}, name), el("dd", {}, what));
 
 function still(box) {
-  const g = box.group, now = !g.over && g.alarms.some(a => firing.has(a.id)), head = $(".plate", box);
+  const g = box.group, now = !g.over && g.alarms.some(a => firing.has(here.room + " " + a.id)), head = $(".plate", box);
+  const unknown = !known || groups.some(f => f.room === here.room && f.id === g.id && f.alarms.length < f.n); // a large group lists only some alerts
   box.classList.toggle("bad", now && g.rank === 0);
   box.classList.toggle("warn", now && g.rank === 1);
   head.className = now ? looks[g.rank] : "plate";
-  head.textContent = g.over ? "Resolved" : now ? "Firing" : "Was firing";
+  head.textContent = g.over ? "Resolved" : now ? "Firing" : unknown ? "Reported" : "Was firing";
   return box;
 }

@@ -3,6 +3,7 @@ import { put, trouble } from "./dom.js";
 import { act } from "./call.js";
 import { button, count, el, exactTime, foreign, sizeOf, table, valueOf } from "./parts.js";
 import { payload } from "./payload.js";
+import { downloadOf } from "./room_payload.js";
 
 /** @import {Column, Grant, Update} from "./parts.js" */
 /** @import {Message} from "./payload.js" */
@@ -38,7 +39,7 @@ export function begin(room, topics) {
         el("input", { id: "topic-filter", name: "filter", value: filter, placeholder: "Topic, such as orders.>", "aria-label": "Topic filter", autocomplete: "off" }),
         el("button", { class: "btn" }, "Filter"), pauseButton()),
       el("div", { id: "inspection" }, el("p", { class: "nothing" }, "Loading…"))),
-    room.role !== "reader" && publisher(room.room),
+    room.role !== "reader" && (!room.topics || Boolean(room.topics.publish?.length)) && publisher(room),
   ];
 }
 
@@ -52,19 +53,26 @@ function pauseButton() {
   return toggle;
 }
 
-/** @param {string} room */
-function publisher(room) {
-  const outcome = el("section", { id: "published", class: "soft", role: "status" });
+/** @param {Grant} grant */
+function publisher({ room, state, topics }) {
+  const outcome = el("section", { id: "published", class: "soft", role: "status" },
+    state && "Publishing permanently replaces your previous value of the topic. ", topics && `You may publish on ${topics.publish?.join(", ")}.`);
+  /** The last message, if it may or may not be stored. Sent again, it keeps its ID. @type {{topic: string, text: string, id: string} | undefined} */
+  let failed;
   const send = el("button", { class: "btn main" }, "Publish");
   /** @param {SubmitEvent & {target: HTMLFormElement}} e */
   const onsubmit = async e => {
     e.preventDefault();
     const topic = valueOf(e.target, "topic");
+    const text = String(new FormData(e.target).get("payload"));
+    const id = failed?.topic === topic && failed.text === text ? failed.id : crypto.randomUUID();
     send.toggleAttribute("disabled", true);
     try {
-      const { seq } = await act("publish", { room, topic, text: new FormData(e.target).get("payload") });
+      const { seq } = await act("publish", { room, topic, text, id });
+      failed = undefined;
       outcome.replaceChildren(seq ? `Stored as message ${seq}, on ${topic}.` : `Published on ${topic}.`);
     } catch (fault) {
+      failed = { topic, text, id };
       outcome.replaceChildren(trouble(fault));
     }
     send.toggleAttribute("disabled", false);
@@ -93,7 +101,7 @@ export function heard(update) {
   /** @type {Column<Message>[]} */
   const columns = [
     { title: "Topic", cell: m => el("code", {}, foreign(m.topic)) },
-    { title: room.state ? "Value" : "Payload", class: "rest", cell: m => payload(`payload-${room.room}-${m.seq || m.n}`, m) },
+    { title: room.state ? "Value" : "Payload", class: "rest", cell: m => payload(`payload-${room.room}-${m.seq || m.n}`, m, downloadOf(room.room, m)) },
     { title: "Sender", class: "wide", cell: m => foreign(m.name) },
     { title: "Size", class: "n wide", cell: m => sizeOf(m.size) },
     { title: room.state ? "Changed" : "Time", class: "n wide", cell: m => exactTime(m.at) },

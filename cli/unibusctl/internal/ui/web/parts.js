@@ -6,7 +6,7 @@ import { sortableHeading, sortRows } from "./sorting.js";
 /** @import {Order, Sorting, SortKey} from "./sorting.js" */
 /** @typedef {{code: string, say: string, next?: string}} Fault */
 /** @typedef {{label: string, text: string, bad: boolean}} Finding */
-/** @typedef {{room: string, role: string, durable: boolean, encrypted: boolean, state?: boolean}} Grant */
+/** @typedef {{room: string, role: string, durable: boolean, encrypted: boolean, state?: boolean, topics?: {publish?: string[]}}} Grant */
 /**
  * @typedef {{me: string, nkey: string, admin: boolean, inspects: boolean, accounts: boolean, rooms: Grant[], home?: string,
  *   viewed?: string[] | null, owned?: string[] | null}} Top

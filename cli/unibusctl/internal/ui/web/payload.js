@@ -44,7 +44,7 @@ const textOf = ({ text, exact = text, whole }) => el("div", { class: "fixed", wh
   el("pre", { tabIndex: 0 }, formatJSON(text)), whole && el("button", { type: "button", class: "btn add" }, "Copy"));
 
 /** @param {() => Promise<void>} download */
-function downloadButton(download) {
+export function downloadButton(download) {
   const outcome = el("div", {});
   const onclick = () => download().then(() => outcome.replaceChildren(), fault => outcome.replaceChildren(trouble(fault)));
   return [el("button", { type: "button", class: "btn small download", onclick }, "Download"), outcome];

@@ -9,7 +9,7 @@ import { byAge } from "./sorting.js";
 /**
  * @typedef {{room: string, name: string, kind: string, nkey: string, handle?: string, lag: number, unacked: number,
  *   last_at: string | null, silent?: boolean, finding: Finding}} Consumer
- * @typedef {{queues: Queue[], consumers: Consumer[], unread: number, failed: string[]}} Page
+ * @typedef {{queues: Queue[], consumers: Consumer[], unread: number, failed: string[], oldest_read?: string}} Page
  */
 
 const sections = ["queues", "consumers"];
@@ -48,10 +48,11 @@ function summary({ queues, unread, failed }) {
 /** @param {Page} page @param {boolean} hasAccounts */
 function draw(page, hasAccounts) {
   known = page.queues;
-  headline(summary(page), page.unread > 0 && soft(`${plural(page.unread, "room")} still to read`));
+  headline(summary(page), page.unread > 0 && soft(`${plural(page.unread, "room")} still to read`),
+    page.oldest_read && el("span", { class: "soft" }, "Your rooms are read in turn. The oldest figures are from ", past(page.oldest_read), " ago."));
   showList({
     id: "queues", title: "Queues of rooms", rows: page.queues, words: q => `${q.room}/${q.name} ${q.finding.label}`,
-    empty: [el("p", {}, "A queue shares the jobs of a job room among workers. To create both:"),
+    empty: page.unread || page.failed.length ? "None in the rooms that have been read." : [el("p", {}, "A queue shares the jobs of a job room among workers. To create both:"),
       cmd("unibusctl room create ROOM --jobs"), cmd("unibusctl queue create ROOM NAME")],
     beside: hasAccounts && el("a", { href: "#/accounts" }, "Work queues of accounts"),
     below: page.failed.slice(0, 5).map(why => el("p", { class: "soft" }, "Not listed: ", foreign(why))),
@@ -69,7 +70,7 @@ function draw(page, hasAccounts) {
   });
   showList({
     id: "consumers", title: "Consumers", rows: page.consumers, words: c => `${c.room}/${c.name} ${c.handle ?? c.nkey}`,
-    empty: "No program has a JetStream consumer of its own in the rooms that you own.",
+    empty: page.unread || page.failed.length ? "None in the rooms that have been read." : "No program has a JetStream consumer of its own in the rooms that you own.",
     columns: [
       { title: "Consumer", sort: c => `${c.room}/${c.name}`, cell: c => [soft(c.room + "/"), foreign(c.name), " ", plate(c.finding)] },
       { title: "User", sort: c => c.handle, cell: c => c.handle ?? c.nkey.slice(0, 8) },

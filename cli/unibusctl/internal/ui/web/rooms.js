@@ -6,13 +6,14 @@ import * as said from "./said.js";
 import { beside, silent } from "./beside.js";
 import { bell } from "./notes.js";
 import * as inspector from "./inspector.js";
+import * as requests from "./requests.js";
 import { writing, pending, begun } from "./write.js";
 
 let topics; // the filter, if the address asks for the messages by topic
 let drawn;  // which table the page has, if any
 const table = () => {
   const grant = here.top.rooms.find(r => r.room === here.room);
-  return grant && (topics !== undefined || grant.state) ? JSON.stringify([grant.room, grant.role, grant.state, topics]) : undefined;
+  return grant && (topics !== undefined || grant.state) ? JSON.stringify([grant.room, grant.role, grant.topics, grant.state, topics]) : undefined;
 };
 
 export const forbidden = head => Boolean(head.home);
@@ -36,33 +37,42 @@ export function show(main, at, head) {
 
 export function heard(e, head) {
   if (e.is === "top") { here.top = head; return list(); }
+  if (e.is === "requests") return list();
   if (!here.room) return;
-  if (e.is === "room" && e.data) { here.about = e.data; beside(); title(); said.filesChanged(); put(el("div", { id: "silent" }, silent(e.data.hooks))); }
+  if (e.is === "room") {
+    here.about = e.data;
+    if (e.data) beside();
+    else put(el("aside", { id: "about", class: "side", "aria-label": "About " + here.room }, e.fault.code !== "not_found" && [el("h2", {}, "Members and files are unknown"), trouble(e.fault)]));
+    title(); said.filesChanged(); put(el("div", { id: "silent" }, silent(e.data?.hooks ?? [])));
+  }
   if (e.is === "presence") { here.presence = e.data ?? { members: {}, silent: [], failed: true }; if (here.about) beside(); }
   if (e.is === "inspection") inspector.heard(e);
-  if (e.is === "said") e.data ? (said.heard(e.data), begun(e.data.draft)) : said.note(trouble(e.fault));
+  if (e.is === "said") e.data ? (said.heard(e.data), begun(e.data.draft)) : e.fault.code === "not_found" ? $("#said article, #note:not(:empty), .undecryptable") && talk() : said.note(trouble(e.fault));
 }
 
 // -- All rooms --
 
 let sought = ""; // part of the names that are listed
+let unaccepted;  // the room whose invitation could not be accepted, and why
 const manyRooms = 12;
 
 function list() {
   const main = $("#main"), { room, top } = here;
-  main.dataset.show = room || !top.rooms.length && !top.invited.length ? "talk" : "list";
+  main.dataset.show = room || !top.rooms.length && !top.invited.length && !requests.pending.list.length ? "talk" : "list";
   if (!room && top.rooms.length && matchMedia("(min-width: 761px)").matches) {
     return location.replace("#/rooms/" + (top.rooms.find(r => r.unread) ?? top.rooms[0]).room);
   }
   const rooms = top.rooms.filter(r => r.room.includes(sought.trim().toLowerCase()));
   // Beside a busy room only a number changes, ten times a second, and there may be 500 rooms.
-  const shape = JSON.stringify([room, sought, top.me, top.inspects, top.invited, top.rooms.length, rooms.map(r => [r.room, r.encrypted, news(r)])]);
+  const shape = JSON.stringify([room, sought, top.me, top.inspects, top.invited, unaccepted, requests.pending, top.rooms.length, rooms.map(r => [r.room, r.encrypted, news(r)])]);
   if ($("#list").shape !== shape) put(all(rooms)).shape = shape;
   for (const r of rooms) if (document.getElementById("room-" + r.room)?.dataset.unread != r.unread) put(entry(r));
   const now = top.rooms.find(r => r.room === room), { grant } = here;
   here.grant = now;
   if (table() !== drawn) talk();
-  if (now?.role !== grant?.role || !!now !== !!grant) writing();
+  const rights = g => JSON.stringify([g?.role, g?.topics]);
+  if (rights(now) !== rights(grant)) { writing(); if ($("#said")) said.roleChanged(); if (here.about) beside(); }
+  else if (!now && !$("#writing > *")) writing();
   if (now?.calls !== grant?.calls || !!now !== !!grant) title();
   if (!room) talk();
 }
@@ -75,28 +85,40 @@ function all(rooms) {
   const { top } = here;
   const group = (title, rooms) => rooms.length ? [el("h2", {}, title), el("ul", {}, rooms.map(entry))] : [];
   const asked = top.invited.map(i => el("li", { class: "asked" }, el("span", {}, el("b", {}, i.room), el("small", {}, " from ", el("bdi", {}, i.by_handle))),
-    el("span", { class: "row" }, el("button", { id: "accept-" + i.room, class: "btn", onclick: e => answer(e, "accept", i) }, "Accept"), el("button", { id: "decline-" + i.room, class: "btn add", onclick: e => answer(e, "remove", i) }, "Decline"))));
+    el("span", { class: "row" }, el("button", { id: "accept-" + i.room, class: "btn", onclick: e => accept(e, i) }, "Accept"), el("button", { id: "decline-" + i.room, class: "btn add", onclick: () => decline(i) }, "Decline")),
+    unaccepted?.room === i.room && trouble(unaccepted.fault)));
   return el("nav", { id: "list", class: "side", "aria-label": "Rooms" },
     top.rooms.length > manyRooms && el("input", { id: "seek", type: "search", placeholder: "Find a room", "aria-label": "Find a room", autocomplete: "off", value: sought, oninput: e => { sought = e.target.value; list(); } }),
     asked.length ? [el("h2", {}, "Invitations"), el("ul", {}, asked)] : [],
+    requests.requestList(),
     group("Unread", rooms.filter(news)), group(rooms.some(news) ? "Read" : "Rooms", rooms.filter(r => !news(r))),
     !rooms.length && sought && el("p", { class: "soft" }, "No room has that name."),
     top.me && top.rooms.length > 0 && el("button", { id: "make", class: "btn add", onclick: make }, "Create a room"),
+    top.me && top.rooms.length > 0 && requests.requestButton("request", "Request access"),
     top.inspects && el("button", { id: "all-rooms", class: "btn add", onclick: () => location.assign("#/directory") }, "All rooms"));
 }
 
-async function answer(e, how, i) {
+async function accept(e, i) {
   e.target.disabled = true;
+  unaccepted = undefined;
   try {
-    await act(how, how === "accept" ? { room: i.room, encrypted: i.encrypted } : { room: i.room, user: here.top.nkey });
-    if (how === "accept") location.hash = "#/rooms/" + i.room;
-  } catch (fault) { e.target.disabled = false; said.note(trouble(fault)); }
+    await act("accept", { room: i.room, encrypted: i.encrypted });
+    location.hash = "#/rooms/" + i.room;
+  } catch (fault) {
+    e.target.disabled = false;
+    unaccepted = { room: i.room, fault };
+    if ($("#list")) list();
+  }
+}
+
+function decline(i) {
+  ask({ title: `Decline the invitation to ${i.room}?`, text: "To join later, you need a new invitation.", yes: "Decline", keep: "Keep", bad: true, act: async () => { await act("remove", { room: i.room, user: here.top.nkey }); } });
 }
 
 function make() {
   const keep = el("input", { type: "checkbox", name: "durable", checked: true }), seal = el("input", { type: "checkbox", name: "encrypted" });
   ask({
-    title: "Create a room", yes: "Create room", text: "Only members can read a room.",
+    title: "Create a room", yes: "Create room", text: "Only members can read a room. You can't change its name or its encryption later.",
     fields: [field("Name", el("input", { name: "room", required: true, placeholder: "ops", autocomplete: "off" })),
       el("label", {}, keep, " Store messages (durable)"), el("label", {}, seal, " End-to-end encryption: the servers cannot read it")],
     act: async form => {
@@ -120,7 +142,8 @@ function talk() {
   if (!room) {
     put(el("section", { id: "talk", class: "talk" }, el("div", { class: "empty" },
       !top.me ? [el("h1", {}, top.why ? "Your room list is not available." : "Loading your rooms…"), top.why && el("p", {}, sentence(top.why))] : top.rooms.length ? el("p", { class: "soft" }, "Choose a room.") :
-        [el("h1", {}, "You are in no room yet."), el("p", {}, "People and programs talk in rooms, and only members can read them. Ask a room owner to add you, or create a room:"), el("button", { id: "make", class: "btn main", onclick: make }, "Create a room")])));
+        [el("h1", {}, "You are in no room yet."), el("p", {}, "People and programs talk in rooms, and only members can read them. Create a room, or request access to one:"),
+          el("div", { class: "row" }, el("button", { id: "make", class: "btn main", onclick: make }, "Create a room"), requests.requestButton("request", "Request access"))])));
     return;
   }
   put(el("section", { id: "talk", class: "talk", "aria-label": "Room " + room },
@@ -137,9 +160,9 @@ function title() {
   if (!room) return;
   const shifts = about?.members.filter(m => m.expires_at && !m.machine).map(m => `${m.handle} is a member until ${when(m.expires_at)}`) ?? [];
   put(el("header", { id: "title" }, el("a", { class: "back", href: "#/rooms", "aria-label": "All rooms", onclick: back }, "‹ Rooms"),
-    el("h1", {}, room, about?.encrypted && [" ", lock()]), el("span", { class: "soft about" }, el("bdi", {}, about?.description || (about?.encrypted ? "Only its members can read this. The servers cannot." : about && !about.durable ? "Stores nothing: you get the messages that are sent while you are here." : shifts.join(", ")))),
+    el("h1", {}, room, (about ?? here.grant)?.encrypted && [" ", lock()]), el("span", { class: "soft about" }, el("bdi", {}, about?.description || (about?.encrypted ? "Only its members can read this. The servers cannot." : about && !about.durable ? "Stores nothing: you get the messages that are sent while you are here." : shifts.join(", ")))),
     here.grant && !here.grant.state && el("a", { id: "view", href: `#/rooms/${room}${drawn ? "" : "/topics"}` }, drawn ? "Chat" : "Topics"),
-    here.grant && bell(here.grant), el("button", { id: "who", class: "btn add more", onclick: () => $("#main").toggleAttribute("data-about") }, about ? about.members.length + (about.members.length === 1 ? " member" : " members") : "")));
+    here.grant && bell(here.grant), (about || here.grant) && el("button", { id: "who", class: "btn add more", onclick: () => $("#main").toggleAttribute("data-about") }, about ? about.members.length + (about.members.length === 1 ? " member" : " members") : "Members")));
 }
 // On a narrow screen the list of rooms is a view of its own.
 function back(e) { if (matchMedia("(min-width: 761px)").matches) e.preventDefault(); }

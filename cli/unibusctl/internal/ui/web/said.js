@@ -7,7 +7,11 @@ import { boxes } from "./fires.js";
 import { written } from "./text.js";
 import { describeSystemMessage } from "./system.js";
 import { placeUploads } from "./uploads.js";
-import { own, file, answered } from "./write.js";
+import { placeUndecryptable } from "./undecryptable.js";
+import { fileRow, findFile, mayChangeFiles, refreshFileRows } from "./files.js";
+import { downloadButton } from "./payload.js";
+import { downloadOf } from "./room_payload.js";
+import { own, answered } from "./write.js";
 
 const mostShown = 500;  // messages in the page while its end is seen
 const mostStored = 100; // if those before can be loaded again
@@ -25,6 +29,8 @@ let loading = false, told = 0;
 let settling = 0;       // a timer while missed messages come: their places are known when all are there
 let stale = false;      // the messages are from a cache, and may leave out unread ones
 let home = false;       // the person has written here, and wants to see it
+let unused = false;     // the room has never had a message
+let undecryptable = new Set(); // sequences
 const marks = new Map(); // of each room, and when it was opened: the line stays for a while
 
 const idOf = m => m.seq || m.n;
@@ -36,7 +42,7 @@ export const note = what => $("#note")?.replaceChildren(what);
 // begin makes the empty box for a room.
 export function begin() {
   clearTimeout(settling); told = settling = 0; answered.clear();
-  shown = []; ahead = []; lost = 0; more = later = loading = home = false; mark = unseen = linked = 0;
+  shown = []; ahead = []; lost = 0; more = later = loading = home = unused = false; mark = unseen = linked = 0; undecryptable = new Set();
   const box = el("div", { id: "said", class: "said", tabIndex: 0, role: "log", "aria-label": "Messages", onscroll: scrolled },
     el("div", { id: "lines" }, el("p", { class: "soft", id: "note" }), own));
   follows = true; sizes.disconnect(); sizes.observe(box);
@@ -52,6 +58,8 @@ export function heard(s) {
   if (!box) return;
   const hidden = new Set(s.hidden), stays = m => !hidden.has(m.seq);
   if (hidden.size) { shown.filter(m => !stays(m)).forEach(drop); ahead = ahead.filter(stays); }
+  if (s.fresh && !s.again) undecryptable = new Set();
+  noteUndecryptable(s);
   if (s.again && shown[0]?.seq) { // nobody has seen what was missed, so they stay where they are
     later = true; ahead = s.messages; lost = lowest(ahead) - 1;
     jump();
@@ -74,8 +82,10 @@ export function heard(s) {
     return jump();
   }
   if (low && absent && !unseen && come.some(m => !m.mine)) away();
+  const wasEmpty = !shown.length;
   add(come, come.length < 3); // a stream of them is not animated
-  if (come.some(m => m.topic === "file")) showUploads();
+  if (wasEmpty || s.undecryptable) begins();
+  else if (come.some(m => m.topic === "file")) showUploads();
   if (come.length && (!low || absent)) tidy(box);
   if (s.missed) own.before(el("p", { class: "day" }, sentence(s.missed)));
   trim(!low ? mostKept + mostShown : shown[0]?.seq && !unseen ? mostStored : mostShown);
@@ -101,7 +111,7 @@ function raise(box, m) {
 // names.
 function fresh(box, s) {
   const kept = marks.get(here.room), place = +location.hash.split("/")[3] || 0;
-  shown = []; ahead = []; lost = 0; more = !!s.more; later = !!s.later; stale = !!s.stale;
+  shown = []; ahead = []; lost = 0; more = !!s.more; later = !!s.later; stale = !!s.stale; unused = !!s.unused;
   edge = lowest(s.messages);
   if (!s.again) mark = s.at && !place || !kept || Date.now() - kept.at > 18e5 ? Math.max(s.read ?? 0, owed.get(here.room) ?? 0) : kept.mark;
   if (s.at && !place) marks.set(here.room, { mark, at: Date.now() });
@@ -126,8 +136,14 @@ function unknown(messages) {
   const known = new Set(shown.map(idOf));
   return messages.filter(m => !known.has(idOf(m)));
 }
+function noteUndecryptable(s) { for (const seq of s.undecryptable ?? []) undecryptable.add(seq); }
+
+// Messages may have expired, or be deleted or unreadable, so only the sequences tell where the room begins.
 function begins() {
-  note(!shown.length ? "No messages yet." : more || here.about && !here.about.durable ? "" : "The room begins here.");
+  unused &&= !shown.length && !undecryptable.size;
+  const plain = shown.length ? !shown[0].seq : here.grant?.durable === false;
+  if (!shown.length) note(plain ? "No messages since unibusctl ui began." : unused ? "No messages yet." : undecryptable.size ? "" : "No messages to show.");
+  else note(more || plain || Math.min(...undecryptable) < edge ? "" : lowest(shown) === 1 ? "The room begins here." : "No earlier messages to show.");
   showUploads();
 }
 
@@ -135,14 +151,19 @@ function begins() {
 function showUploads() {
   const files = here.about?.files ?? [], uploader = f => here.about.members.find(m => m.nkey === f.created_by)?.handle ?? f.created_by.slice(0, 8);
   placeUploads(files, { messages: shown, hasOlder: more, hasNewer: later, end: own }, f => el("div", { class: "msg upload" },
-    el("time", { dateTime: f.created_at }, when(f.created_at)), el("small", {}, el("bdi", {}, uploader(f)), " uploaded a file"), file(f.name, f.size)));
+    el("time", { dateTime: f.created_at }, when(f.created_at)), el("small", {}, el("bdi", {}, uploader(f)), " uploaded a file"), fileRow(f.name, f.created_at)));
+  placeUndecryptable(undecryptable, { messages: shown, hasOlder: more, hasNewer: later, end: own }, { room: here.room, me: here.top.me });
 }
 export function filesChanged() {
   const box = $("#said");
   if (!box) return;
   showUploads();
+  refreshFileRows();
   if (follows) box.scrollTop = box.scrollHeight;
 }
+
+// roleChanged draws the messages again, because the role decides which of them have a Delete button.
+export function roleChanged() { shown.forEach((m, i) => redo(i)); }
 
 // -- Elements --
 
@@ -172,6 +193,7 @@ function drop(m) {
   for (const node of m.nodes) node.remove();
   shown.splice(i, 1);
   redo(i);
+  begins();
 }
 
 // The messages that a sender has under way together are stored in any order, and a load may end
@@ -217,17 +239,17 @@ function lines(m, before, arrived) {
 }
 
 function body(m) {
-  if (m.topic === "file" && m.whole && /^[^/\\\n]{1,255}$/.test(m.text)) return file(m.text);
+  if (m.topic === "file" && m.whole && /^[^/\\\n]{1,255}$/.test(m.text)) return fileRow(m.text, m.at);
   if (m.alerts && (m.hook || m.system)) return boxes(m);
-  if (!m.text && m.size) return el("p", { class: "soft" }, `${size(m.size)} of binary data`);
-  const system = !m.hook && describeSystemMessage(m.topic, m.text), text = system ? system.text : m.text;
-  const end = m.open ? text.length : fold(text), parts = written(text.slice(0, end), m.mine ? "" : here.top.me);
-  const cut = parts.length - 1;
-  if (end < text.length && cut >= 0) parts[cut].whole = () => (all => all.querySelector("pre") ?? all)(written(text)[cut]).textContent; // for Copy
+  const download = !m.whole && downloadOf(here.room, m);
+  if (!m.text && m.size) return el("div", { class: "body" }, el("p", { class: "soft" }, `${size(m.size)} of binary data`), download && downloadButton(download));
+  const system = !m.hook && describeSystemMessage(m.topic, m.text, m.name), text = system ? system.text : m.text;
+  const end = m.open ? text.length : fold(text), parts = written(text.slice(0, end), m.mine ? "" : here.top.me, m);
   if (system) parts.unshift(el("small", { class: "system" }, el("bdi", {}, system.label), system.alert && [" ", el("a", { href: `#/rooms/${here.room}/${system.alert}` }, "See the alert")]));
   else if (m.topic !== "text" && m.name !== m.topic + " (hook)") parts.unshift(el("small", { class: "topic" }, el("bdi", {}, m.topic)));
   if (end < text.length) parts.push(el("button", { class: "btn add all", type: "button", onclick: () => { m.open = true; redo(shown.indexOf(m)); } }, `Show all ${m.text.trimEnd().split("\n").length} lines`));
-  else if (!m.whole) parts.push(el("small", {}, `${size(m.size)} in all: unibusctl room history ${here.room}`));
+  else if (!m.whole) parts.push(el("p", { class: "soft" }, `This is the beginning of ${size(m.size)}.`), download && downloadButton(download));
+  if (m.exact && parts.some(part => part?.whole)) parts.push(el("p", { class: "soft" }, "This contains invisible characters or unusual line breaks, which Copy keeps."));
   return el("div", { class: "body" }, parts);
 }
 
@@ -241,12 +263,19 @@ function fold(text) {
 }
 
 function hide(m) {
-  const room = here.room;
+  const room = here.room, file = m.topic === "file" && m.whole && (findFile(m.text) || !here.about?.files || m.n);
+  // Anybody can announce any file, so by default only the sender's own is deleted.
+  const also = file && mayChangeFiles() && el("input", { type: "checkbox", name: "file", checked: (findFile(m.text)?.created_by ?? "") === m.by });
   ask({
     title: "Delete this message permanently?", yes: "Delete", keep: "Keep", bad: true,
-    text: "The room no longer shows it, and the servers overwrite its data. Members who have received it, and older backups, still have it. If it contains a password, change the password."
-      + (m.topic === "file" ? ` The file itself stays in the room, where members can still download it. To delete the file, run unibusctl room rm ${room} with its name.` : ""),
-    act: async () => { await act("hide", { room, seq: m.seq }); drop(m); },
+    text: "The room no longer shows it, and the servers overwrite its data. Members who have received it, and older backups, still have it. If it contains a password, change the password.",
+    fields: [m.alerts && el("p", {}, "Any open alert that only this message reports ends, and nobody is paged for it."),
+      also ? el("label", {}, also, " Also delete the file ", el("bdi", {}, m.text), " permanently. Otherwise, members can still download it.") : file && el("p", {}, "The file stays in the room, where members can still download it.")],
+    act: async () => {
+      if (also?.checked) await act("delete-file", { room, name: m.text });
+      await act("hide", { room, seq: m.seq });
+      drop(m);
+    },
   });
 }
 
@@ -282,6 +311,7 @@ async function load(what) {
 async function older(room, box) {
   const s = await act("older", { room, before: edge });
   if (room !== here.room) return;
+  noteUndecryptable(s);
   more = !!s.more;
   edge = Math.min(edge, lowest(s.messages));
   const come = unknown(s.messages), below = box.scrollHeight - box.scrollTop, first = shown[0];
@@ -297,6 +327,7 @@ async function older(room, box) {
 async function newer(room, box) {
   const s = await act("newer", { room, place: last() });
   if (room !== here.room) return;
+  noteUndecryptable(s);
   add(unknown(s.messages), false);
   if (!s.later && lost <= last()) {
     later = false;
@@ -321,6 +352,7 @@ async function newest(room, box) {
   const s = await act("older", { room, before: 0 });
   if (room !== here.room) return;
   const come = s.messages, end = Math.max(...come.map(placeOf));
+  noteUndecryptable(s);
   shown = []; unseen = 0;
   more = !!s.more; later = false; edge = lowest(come);
   $("#lines").replaceChildren(el("p", { class: "soft", id: "note" }), own);

@@ -57,16 +57,19 @@ export function links(text, left = { n: mostLinks }) {
 // indented, and are no list.
 const fixed = text => text.split("\n").filter(line => / {2}|\t/.test(line) && !/^\s*([-*•]|\d+\.) /.test(line)).length > 1;
 
-const terminal = parts => el("div", { class: "fixed" }, el("pre", { tabIndex: 0 }, parts), el("button", { type: "button", class: "btn add" }, "Copy"));
+const terminal = (parts, stored) => el("div", { class: "fixed", whole: () => stored }, el("pre", { tabIndex: 0 }, parts), stored !== undefined && el("button", { type: "button", class: "btn add" }, "Copy"));
 const prose = parts => el("p", { dir: "auto" }, parts);
 
-// written returns the paragraphs of a text.
-export function written(text, reader = "") {
-  const left = { n: mostLinks };
-  const paragraph = (part, verbatim) => verbatim ? terminal(links(part, left)) : prose(formatInline(part, reader, s => links(s, left)));
-  if (!text.includes("```")) return [paragraph(text, fixed(text))];
-  return text.split(/^```[\w+-]*[ \t\r]*(?:\n|$)/m).map((part, i) => {
-    part = part.replace(/\n$/, "");
-    return part && paragraph(part, i % 2);
-  }).filter(Boolean);
+// pieces splits a text at its fences. Every second piece stood between two.
+const pieces = text => text.includes("```") ? text.split(/^```[\w+-]*[ \t\r]*(?:\n|$)/m).map(part => part.replace(/\r?\n$/, "")) : [text];
+
+// written returns the paragraphs of a text, which may be the beginning of message.text. Copy gives a piece as it is
+// stored, so it is offered only for one that the page has in full.
+export function written(text, reader = "", message = { text, whole: true }) {
+  const left = { n: mostLinks }, stored = pieces(message.exact ?? message.text);
+  if (stored.length !== pieces(message.text).length) stored.length = 0; // an invisible character has changed a fence
+  else if (!message.whole) stored.pop();
+  const paragraph = (part, verbatim, i) => verbatim ? terminal(links(part, left), stored[i]) : prose(formatInline(part, reader, s => links(s, left)));
+  if (!text.includes("```")) return [paragraph(text, fixed(text), 0)];
+  return pieces(text).map((part, i) => part && paragraph(part, i % 2, i)).filter(Boolean);
 }

@@ -1,20 +1,24 @@
 // Writing in a room: what is begun stays, and what is sent waits until the room has it.
-import { $, el, trouble, time, size } from "./dom.js";
+import { $, el, trouble, time } from "./dom.js";
 import { act, call, prepare, submit } from "./call.js";
 import { here } from "./here.js";
+import { mayChangeFiles } from "./files.js";
+import { requestButton } from "./requests.js";
 
 export function writing() {
   const at = $("#writing"), { top, grant, room } = here;
   if (!at) return;
-  if (!grant) return at.replaceChildren(top.me ? el("p", { class: "soft" }, "You are not in this room.") : "");
-  if (grant.role === "reader") return at.replaceChildren(el("p", { class: "soft" }, "You have read-only access. Ask a room owner for write access."));
+  const instead = (...what) => at.replaceChildren(el("section", { class: "row instead" }, what));
+  if (!grant) return top.me ? instead(el("span", {}, "You are not in this room."), requestButton("request-here", "Request access", room)) : at.replaceChildren();
+  if (grant.role === "reader") return instead(el("span", {}, "You have read-only access."), !grant.topics && requestButton("request-here", "Request write access", room));
+  if (!grant.may_chat) return instead(el("span", {}, "Your topics don't include the chat."), grant.topics?.publish?.length > 0 && el("a", { href: `#/rooms/${room}/topics` }, "Publish on your topics"));
   // a browser keeps fields on its disk for a restart, unless autocomplete is off
   const text = el("textarea", { id: "write", rows: 1, "aria-label": "Write to " + room, placeholder: "Write to " + room, maxLength: 1e6, autocomplete: "off", value: drafts.get(room) ?? "", oninput: () => draft(room, text.value) });
   const pick = el("input", { type: "file", hidden: true, id: "pick", multiple: true, onchange: async () => { await uploads(pick.files); pick.value = ""; } });
-  const form = el("form", {}, el("div", {}, el("button", { type: "button", class: "btn", onclick: () => pick.click() }, "File"), pick, text,
+  const form = el("form", {}, el("div", {}, mayChangeFiles() && [el("button", { type: "button", class: "btn", onclick: () => pick.click() }, "File"), pick], text,
     el("button", { class: "btn main" }, grant.encrypted ? "Send encrypted" : "Send")), el("p", { class: "soft" }, "Enter sends, Shift Enter adds a line"));
   text.onkeydown = e => { if (e.key === "Enter" && !e.shiftKey && !e.isComposing) { e.preventDefault(); form.requestSubmit(); } };
-  text.onpaste = e => { if (e.clipboardData.files.length) { e.preventDefault(); uploads(e.clipboardData.files); } };
+  text.onpaste = e => { if (e.clipboardData.files.length && mayChangeFiles()) { e.preventDefault(); uploads(e.clipboardData.files); } };
   form.onsubmit = e => { e.preventDefault(); if (text.value.trim()) { send(text.value); text.value = ""; draft(room, ""); } text.focus(); };
   const typing = document.activeElement?.id === "write";
   at.replaceChildren(form);
@@ -24,7 +28,9 @@ export function writing() {
 // -- Drafts: unibusctl keeps them, because the browser forgets this page --
 
 const drafts = new Map(), unsaved = new Map(); // unsaved has requests, because a closing page cannot wait for their encryption
-const markUnsaved = room => unsaved.set(room, prepare("/do/draft", { method: "POST", body: JSON.stringify({ room, text: drafts.get(room) }) }));
+const unsent = new Set(); // messages that no room has yet: they count as drafts, so that they outlive this page
+const draftOf = room => [...[...unsent].filter(m => m.room === room).map(m => m.text), drafts.get(room)].filter(Boolean).join("\n");
+const markUnsaved = room => unsaved.set(room, prepare("/do/draft", { method: "POST", body: JSON.stringify({ room, text: draftOf(room) }) }));
 let soon, stuck; // stuck: unibusctl has not taken a draft
 function draft(room, text) {
   drafts.set(room, text);
@@ -34,7 +40,7 @@ function draft(room, text) {
 }
 function keep(how) {
   stuck = false;
-  for (const [room, request] of unsaved) submit(request, how).catch(() => { markUnsaved(room); stuck ||= !!drafts.get(room); });
+  for (const [room, request] of unsaved) submit(request, how).catch(() => { markUnsaved(room); stuck ||= !!draftOf(room); });
   unsaved.clear();
 }
 addEventListener("pagehide", () => keep({ keepalive: true }));
@@ -63,17 +69,26 @@ function wait(article, where) {
 }
 
 // waiting shows a message or file until the room has it. If sending fails, it stays
-// with a button to try again, and with what instead returns for the fault.
-async function waiting(what, late, doing, room = here.room, instead = () => {}) {
+// with a button to try again, and with what instead returns for the fault. It also
+// stays if doing returns a remark. ended is called once it is sent or discarded.
+async function waiting(what, late, doing, room = here.room, instead = () => {}, ended = () => {}) {
   answered.add(room);
   const state = el("span", { class: "late" });
   const article = el("article", { class: "msg" }, el("b", {}, el("bdi", {}, here.top.me)), el("time", {}, time(Date.now())), el("p", {}, what, "\n", state));
   const soon = setTimeout(() => { state.textContent = late; wait(article, room); }, 700);
   const gone = () => { clearTimeout(soon); waits.delete(article); article.remove(); };
-  try { await doing(); gone(); } catch (fault) {
+  try {
+    const remark = await doing();
+    gone(); ended();
+    if (!remark || room !== here.room) return;
+    state.replaceWith(el("span", { class: "soft", role: "status" }, remark));
+    article.append(el("div", { class: "row" }, el("button", { class: "btn", onclick: gone }, "Dismiss")));
+    own.append(article);
+    article.scrollIntoView({ block: "nearest" });
+  } catch (fault) {
     clearTimeout(soon); state.textContent = "";
     article.append(trouble(fault), el("div", { class: "row" }, instead(fault, gone),
-      el("button", { class: "btn", onclick: () => { gone(); waiting(what, late, doing, room, instead); } }, "Try again"), el("button", { class: "btn add drop", onclick: gone }, "Discard")));
+      el("button", { class: "btn", onclick: () => { gone(); waiting(what, late, doing, room, instead, ended); } }, "Try again"), el("button", { class: "btn add drop", onclick: () => { gone(); ended(); } }, "Discard")));
     wait(article, room);
   }
 }
@@ -82,15 +97,18 @@ async function waiting(what, late, doing, room = here.room, instead = () => {}) 
 // all connections of the browser while the cluster does not answer.
 const sent = {};
 function send(text) {
-  const to = here.room;
-  return waiting(text, "Not stored yet. It is kept here and will be retried automatically.", () => sent[to] = Promise.resolve(sent[to]).catch(() => {}).then(() => act("say", { room: to, text })));
+  const to = here.room, message = { room: to, text, id: crypto.randomUUID() };
+  unsent.add(message);
+  return waiting(text, "Not stored yet. It is kept here and will be retried automatically.", () => sent[to] = Promise.resolve(sent[to]).catch(() => {}).then(async () => { await act("say", message); }),
+    to, undefined, () => { unsent.delete(message); draft(to, drafts.get(to) ?? ""); });
 }
 
 // -- Files --
 
 // A file whose name is refused or taken can be stored under another one.
 function upload(f, name = f.name, to = here.room) {
-  return waiting(name, "On its way.", () => call(`/rooms/${to}/files/${encodeURIComponent(name)}`, { method: "PUT", body: f }), to, (fault, gone) => {
+  const store = async () => (await (await call(`/rooms/${to}/files/${encodeURIComponent(name)}`, { method: "PUT", body: f })).json()).already && "The room already has this file, so nothing was changed.";
+  return waiting(name, "On its way.", store, to, (fault, gone) => {
     if (!/invalid|conflict/.test(fault.code)) return;
     const other = el("input", { class: "name", value: fault.other_name ?? name, "aria-label": "Another name", autocomplete: "off" });
     return [other, el("button", { class: "btn", onclick: () => { gone(); upload(f, other.value, to); } }, "Store under this name")];
@@ -105,24 +123,10 @@ async function uploads(files) {
 }
 
 // Files can be dropped anywhere on the messages.
-const may = e => here.grant && here.grant.role !== "reader" && e.dataTransfer?.types.includes("Files") && e.target.closest?.("#talk");
+const may = e => mayChangeFiles() && e.dataTransfer?.types.includes("Files") && e.target.closest?.("#talk");
 addEventListener("dragover", e => { if (may(e)) { e.preventDefault(); $("#talk").dataset.drop = ""; } });
 addEventListener("dragleave", e => { if (!e.relatedTarget) delete $("#talk")?.dataset.drop; });
 addEventListener("drop", e => {
   delete $("#talk")?.dataset.drop;
   if (may(e)) { e.preventDefault(); uploads(e.dataTransfer.files); }
 });
-
-export const file = (name, bytes) => el("div", { class: "file" }, el("bdi", {}, name), el("span", { class: "soft" }, bytes === undefined ? here.about?.files.filter(f => f.name === name).map(f => size(f.size)) : size(bytes)),
-  el("button", { class: "btn", onclick: e => get(e.target, name) }, "Download"));
-
-// get saves a file. If the download breaks off, it shows an error and saves nothing.
-export async function get(button, name) {
-  button.disabled = true;
-  try {
-    const url = URL.createObjectURL(await (await call(`/rooms/${here.room}/files/${encodeURIComponent(name)}`)).blob());
-    el("a", { href: url, download: name }).click();
-    setTimeout(() => URL.revokeObjectURL(url), 6e4);
-  } catch (fault) { button.closest("li, .msg").append(trouble(fault)); }
-  button.disabled = false;
-}
