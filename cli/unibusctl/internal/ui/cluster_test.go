@@ -153,3 +153,17 @@ func TestUnfinishedUpgrades(t *testing.T) {
 		}
 	}
 }
+
+// The monitor doesn't poll while no tab is open, so its last result may be hours old.
+func TestNewTabGetsNoOldHealth(t *testing.T) {
+	s := newTestServer(t).server
+	for age, wantNodes := range map[time.Duration]int{time.Second: 1, time.Hour: 0} {
+		s.monitor.setOpenTabs(0)
+		s.monitor.view.Nodes = []nodeStatus{{Name: "n1"}}
+		s.monitor.viewAt = s.now().Add(-age)
+		s.monitor.setOpenTabs(1)
+		if got := len(s.monitor.currentView().Nodes); got != wantNodes {
+			t.Errorf("after %s, a new tab gets %d nodes", age, got)
+		}
+	}
+}

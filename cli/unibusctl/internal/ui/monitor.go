@@ -17,6 +17,9 @@ import (
 // Each node's own health is never more than about a second old.
 const clusterReportTTL = 20 * time.Second
 
+// maxViewAge is the age beyond which a newly opened tab doesn't get the result of the last poll, which would look current.
+const maxViewAge = 5 * time.Second
+
 // monitorTimeout limits the monitor's requests, so that a dead node doesn't delay the news of its failure.
 const monitorTimeout = 2 * time.Second
 
@@ -34,6 +37,7 @@ type clusterMonitor struct {
 	clusterAt      time.Time               // when cluster was received
 	lastChange     map[string]healthChange // by name of the node
 	view           clusterView
+	viewAt         time.Time
 	lastNodeByUser map[bus.UserKey]string // the node to which each user was last connected while it was up
 }
 
@@ -62,6 +66,11 @@ func (m *clusterMonitor) setOpenTabs(pages int) {
 	defer m.mu.Unlock()
 	if m.openTabs == 0 && pages > 0 {
 		m.opened.notify()
+		if m.server.now().Sub(m.viewAt) > maxViewAge {
+			rates := m.view.Rates
+			m.view = buildClusterView(nil, nil, m.server.now(), false /* local */)
+			m.view.Rates = rates
+		}
 	}
 	m.openTabs = pages
 }
@@ -143,6 +152,7 @@ func (m *clusterMonitor) pollHealth(ctx context.Context) {
 	}
 
 	m.view = view
+	m.viewAt = now
 	m.server.dataChanged.notify()
 }
 
