@@ -27,8 +27,9 @@ type listSuite struct {
 func TestUILists(t *testing.T) {
 	tier.Long(t)
 	s := &listSuite{uiSuite: newUISuite(t, cluster.Options{Accounts: []string{"shop"}})}
-	s.addStaff(t, 1100)
 	s.ann = s.RegisterViaAPI(t, "ann", bus.Member)
+	s.addStaff(t, 1100)
+	s.WaitHealthy(consoleTimeout)
 	s.AddRoom("ops", s.alice, bus.RoomOptions{Durable: true})
 	s.Join("ops", s.ann, bus.Owner)
 	s.runAs(t, s.alice, "account", "grant", "shop", "bob")
@@ -302,6 +303,16 @@ func (s *listSuite) checkLongLists(t *testing.T) {
 	page.Click("#users-next")
 	page.Press("Enter")
 	c.see("51 to 75 of")
+
+	s.AddRoom("crowd", s.alice, bus.RoomOptions{})
+	s.AddUsers(70, "member", "crowd")
+	c.load("rooms/crowd", "and 21 more")
+	c.wantCount("#about .member", 50)
+	s.checkLook(t, page, "many-members", 900)
+	c.click("#more-member")
+	c.wantCount("#about .member", 71)
+	c.fill("#find-member", "alice")
+	c.wantCount("#about .member", 1)
 
 	own, c := s.openAs(t, s.ann)
 	c.visit("people", "You are in 1 room.")

@@ -319,7 +319,7 @@ func (e *auditEvent) describeLogin(r bus.AuditRecord, userName string, names map
 	}
 }
 
-// auditHeadline returns the start of the sentence at the top of the audit log page, which says who was denied access in events.
+// auditHeadline returns the sentence at the top of the audit log page, which says who was denied access in events.
 func auditHeadline(events []auditEvent) string {
 	denied := map[string]bool{}
 	for _, e := range events {
@@ -332,11 +332,11 @@ func auditHeadline(events []auditEvent) string {
 	delete(denied, "")
 	switch users := slices.Collect(maps.Keys(denied)); {
 	case len(users) > 1:
-		return strconv.Itoa(len(users)) + " users were denied access"
+		return strconv.Itoa(len(users)) + " users were denied access."
 	case len(users) == 1:
-		return users[0] + " was denied access"
+		return users[0] + " was denied access."
 	case hasUnknownKeys:
-		return "Only unknown keys were denied access"
+		return "Only unknown keys were denied access."
 	}
-	return "No user was denied access"
+	return "No user was denied access."
 }

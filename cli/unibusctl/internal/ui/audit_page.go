@@ -90,9 +90,9 @@ func (s *server) readWholeAudit(ctx context.Context, filter auditFilter) (auditP
 	case filter.view.title != "":
 		page.Headline = filter.view.title
 	case page.Older != "" || filter.before != "":
-		page.Headline = auditHeadline(page.Events) + " in these entries."
+		page.Headline = strings.TrimSuffix(auditHeadline(page.Events), ".") + " in these entries."
 	default:
-		page.Headline = auditHeadline(page.Events) + "."
+		page.Headline = auditHeadline(page.Events)
 	}
 	return page, nil
 }

@@ -23,7 +23,7 @@ export function beside() {
   const { about, room, top } = here;
   const owns = about.members.some(m => m.nkey === top.nkey && m.role === "owner"), may = owns || top.admin;
   const limits = about.members.find(m => m.nkey === top.nkey)?.topics;
-  const lists = memberLists({ room, members: about.members, presence: here.presence }, (m, presence) => (may || m.nkey === top.nkey) ?
+  const lists = memberLists({ members: about.members, presence: here.presence }, (m, presence) => (may || m.nkey === top.nkey) ?
     el("button", { id: "in-" + m.nkey, class: "btn add member", onclick: () => member(m, may) }, el("bdi", {}, m.handle), right(m), presence) : el("span", {}, el("bdi", {}, m.handle), right(m)), beside);
   put(el("aside", { id: "about", class: "side", "aria-label": "About " + room },
     el("h2", {}, "Members"),
@@ -39,7 +39,7 @@ export function beside() {
     about.files && about.durable && !about.encrypted && (may || about.hooks.length > 0) && [el("h2", {}, "Webhooks"),
       el("ul", {}, about.hooks.map(h => el("li", {}, may ? el("button", { id: "hook-" + h.name, class: "btn add", onclick: () => hook(h) }, h.name, reads(h), oldSecret(h), expired(h) && el("small", {}, el("b", {}, "expired"))) : el("span", {}, h.name, reads(h), oldSecret(h), expired(h) && el("small", {}, el("b", {}, "expired")))))),
       may && el("button", { id: "new-hook", class: "btn add", onclick: () => hook() }, "Add a webhook")],
-    limits ? [el("h2", {}, "Your topics"), el("p", { class: "soft" }, `You ${describeTopics(limits)}.`)] : about.files && [el("h2", {}, "Files"), fileList(about.files)],
+    limits ? [el("h2", {}, "Your topics"), el("p", { class: "soft" }, `You ${describeTopics(limits)}.`)] : about.files && [el("h2", {}, "Files"), fileList(about.files, beside)],
     lists.machines));
 }
 

@@ -4,6 +4,7 @@ import { act, call } from "./call.js";
 import { here as shared } from "./here.js";
 import { ask, el, foreign, sizeOf, soft } from "./parts.js";
 import { saveFile } from "./payload.js";
+import { sideList } from "./side_list.js";
 
 /** @typedef {{name: string, size: number, created_at: string}} File */
 
@@ -12,6 +13,7 @@ const here = shared;
 
 /** The list of files is read only every few seconds, so it may lack a file whose message is younger than this. */
 const listingDelay = 60e3;
+const maxListedFiles = 50;
 
 /** Reports whether the user may upload and delete files. */
 export const mayChangeFiles = () => Boolean(here.grant && here.grant.role !== "reader" && !here.grant.topics);
@@ -63,10 +65,13 @@ function deleteFile({ name }) {
   });
 }
 
-/** Returns the list of files for the side of the page. @param {File[]} files */
-export function fileList(files) {
+/** @param {File[]} files */
+const drawFiles = files => el("ul", { class: "files" }, files.map(f => el("li", {},
+  downloadButton(f.name, { id: "file-" + f.name, class: "btn add" }, foreign(f.name), el("small", {}, sizeOf(f.size))),
+  mayChangeFiles() && el("button", { id: "delete-file-" + f.name, class: "btn add delete", "aria-label": "Delete " + f.name, onclick: () => deleteFile(f) }, "Delete"))));
+
+/** Returns the list of files for the side of the page. @param {File[]} files @param {() => void} redraw */
+export function fileList(files, redraw) {
   if (!files.length) return el("p", { class: "soft" }, "None");
-  return el("ul", { class: "files" }, files.map(f => el("li", {},
-    downloadButton(f.name, { id: "file-" + f.name, class: "btn add" }, foreign(f.name), el("small", {}, sizeOf(f.size))),
-    mayChangeFiles() && el("button", { id: "delete-file-" + f.name, class: "btn add delete", "aria-label": "Delete " + f.name, onclick: () => deleteFile(f) }, "Delete"))));
+  return sideList({ noun: "file", items: files, limit: maxListedFiles, nameOf: f => f.name, draw: drawFiles, redraw });
 }

@@ -1,5 +1,6 @@
 // The members of a room: people first, then machines. Owners also see who is connected.
 import { el as element, past } from "./dom.js";
+import { sideList } from "./side_list.js";
 
 /** @typedef {{nkey: string, handle: string, machine?: boolean}} Member */
 /** @typedef {{state: "connected" | "offline" | "unknown", last_seen: string | null}} Presence */
@@ -8,9 +9,12 @@ import { el as element, past } from "./dom.js";
 /** @type {(tag: string, props?: object, ...children: unknown[]) => HTMLElement} */
 const el = element;
 
-// With more machines than this, the list shows only some, and has a search field.
+// With more members than this, a list shows only some, and has a search field.
+const maxPeople = 50;
 const maxMachines = 10;
-let search = "", searchedRoom = "";
+
+/** @param {Member} member */
+const nameOf = member => member.handle;
 
 /**
  * Returns the line below a member's name that says whether they are connected.
@@ -27,18 +31,18 @@ function presenceLine(presence) {
 /**
  * Returns the lists of people and of machines, and a warning if their presence is incomplete.
  * @template {Member} T
- * @param {{room: string, members: T[], presence?: RoomPresence}} view
+ * @param {{members: T[], presence?: RoomPresence}} view
  * @param {(member: T, presence: HTMLElement | null) => HTMLElement} render
  * @param {() => void} redraw
  */
-export function memberLists({ room, members, presence }, render, redraw) {
-  if (room !== searchedRoom) [search, searchedRoom] = ["", room];
+export function memberLists({ members, presence }, render, redraw) {
   /** @param {T[]} some */
   const list = some => el("ul", {}, some.map(m => el("li", {}, render(m, presenceLine(presence?.members[m.nkey])))));
   const warning = presence?.failed ? "It is unknown who is connected: the cluster does not respond." :
     presence?.silent.length ? `${presence.silent.join(" and ")} did not respond, so it is unknown who is connected there.` : null;
   return {
-    people: [warning && el("p", { class: "soft", role: "status" }, warning), list(members.filter(m => !m.machine))],
+    people: [warning && el("p", { class: "soft", role: "status" }, warning),
+      sideList({ noun: "member", items: members.filter(m => !m.machine), limit: maxPeople, nameOf, draw: list, redraw })],
     machines: machineSection(members.filter(m => m.machine), presence, list, redraw),
   };
 }
@@ -55,15 +59,9 @@ function machineSection(machines, presence, list, redraw) {
   if (!machines.length) return null;
   /** @param {T} m */
   const isConnected = m => presence?.members[m.nkey]?.state === "connected";
-  const isTracked = machines.some(m => presence?.members[m.nkey]), isLong = machines.length > maxMachines;
-  const found = machines.filter(m => !isLong || m.handle.includes(search.trim().toLowerCase()))
-    .sort((a, b) => Number(isConnected(a)) - Number(isConnected(b)));
-  /** @param {{target: HTMLInputElement}} e */
-  const oninput = e => { search = e.target.value; redraw(); };
-  const label = "Find a machine", count = isTracked ? `${machines.filter(isConnected).length} of ${machines.length} connected` : machines.length;
+  const isTracked = machines.some(m => presence?.members[m.nkey]);
+  const items = machines.toSorted((a, b) => Number(isConnected(a)) - Number(isConnected(b)));
+  const count = isTracked ? `${machines.filter(isConnected).length} of ${machines.length} connected` : machines.length;
   return el("section", { id: "machines" }, el("h2", {}, "Machines: ", count),
-    isLong && el("input", { id: "find-machine", type: "search", placeholder: label, "aria-label": label, autocomplete: "off", value: search, oninput }),
-    list(found.slice(0, maxMachines)),
-    found.length > maxMachines && el("p", { class: "soft" }, `and ${found.length - maxMachines} more`),
-    !found.length && el("p", { class: "soft" }, "No machine matches that name."));
+    sideList({ noun: "machine", items, limit: maxMachines, nameOf, draw: list, redraw }));
 }
