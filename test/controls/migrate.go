@@ -8,6 +8,11 @@ const (
 // migratePlanControls has the controls for the plan of a move from plain NATS.
 var migratePlanControls = []Control{
 	{
+		"conf-hidden-include", "an include escapes the limits on a configuration, although nats-server's parser follows it",
+		[]Edit{{ctlDir + "/internal/ops/lint/conf_lexer.go", `l.skipOne("/") // the server drops it`, ""}},
+		[]Test{{Dir: ctlDir + "/internal/ops/lint", Name: "TestLexerFindsEveryInclude"}},
+	},
+	{
 		"moved-allow-list", "a user whose only allowed pattern cannot move may do everything",
 		[]Edit{{planRights, "if len(old.Allow) > 0 && len(converted.Allow) == 0 {", "if false {"}},
 		[]Test{{Dir: planDirectory, Name: "TestPlans"}},

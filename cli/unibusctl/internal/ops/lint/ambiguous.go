@@ -23,12 +23,18 @@ type rivalKeys struct{ earlier, later confField }
 // rivals returns all rival keys in the configuration.
 func (l *linter) rivals() (all []rivalKeys) {
 	l.conf.root.walk("", func(_ string, block *confValue) {
-		for i, later := range block.fields {
-			for _, earlier := range block.fields[:i] {
-				isOtherSpelling := earlier.name == later.name && !earlier.value.equals(later.value) && !l.isGeneratedVariable(earlier)
-				if isOtherSpelling || contradictsAddress(earlier, later) || contradictsAddress(later, earlier) {
+		previous := map[string]confField{} // the latest field with each name
+		for _, later := range block.fields {
+			if earlier, ok := previous[later.name]; ok && !earlier.value.equals(later.value) {
+				all = append(all, rivalKeys{earlier, later})
+			}
+			for _, name := range []string{"listen", "host", "port", "http", "http_port"} {
+				if earlier, ok := previous[name]; ok && (contradictsAddress(earlier, later) || contradictsAddress(later, earlier)) {
 					all = append(all, rivalKeys{earlier, later})
 				}
+			}
+			if !l.isGeneratedVariable(later) { // it mustn't hide an earlier setting
+				previous[later.name] = later
 			}
 		}
 	})

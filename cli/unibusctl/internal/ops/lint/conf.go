@@ -1,11 +1,8 @@
 package lint
 
 import (
-	"bytes"
 	"cmp"
-	"errors"
 	"fmt"
-	"io/fs"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -18,8 +15,8 @@ import (
 )
 
 // This file reads a configuration with nats-server's own parser. That parser doesn't report which files are included or
-// which blocks are replaced by later ones, and some bad includes make it crash the process. So a simple scan of each
-// file runs first, to find these cases.
+// which blocks are replaced by later ones, and some bad includes make it crash the process. So the scan in
+// conf_scan.go runs first, to find these cases.
 
 // confPos is a position in a nats-server configuration file.
 type confPos struct {
@@ -175,12 +172,13 @@ type confFile struct {
 
 	environmentRefs []confKey // the variables whose values came from the environment of this process
 
-	tree        map[string]any // result of the parser
-	rawValues   map[confKey]string
-	size        int               // total bytes of all files
-	tokenCount  int               // total words and brackets of all files
-	fileOrder   map[string]int    // where each path first appears in files
-	beforeParse func(text string) // if not nil, called with each file's text before it is parsed
+	tree       map[string]any // result of the parser
+	rawValues  map[confKey]string
+	size       int                // total bytes of all files
+	tokenCount int                // total tokens of all files
+	fileOrder  map[string]int     // where each path first appears in files
+	unclosed   map[string]confPos // for each file that ends inside a block, list or text, the start of the innermost one
+	variables  map[string]bool    // the names that values refer to, and whether the environment defines each
 }
 
 // replacedBlock is a configuration block that has no effect because a later block with the same name replaces it.
@@ -196,15 +194,14 @@ type confKey struct {
 	key string
 }
 
-func newConfFile() *confFile {
-	return &confFile{rawValues: map[confKey]string{}, fileOrder: map[string]int{}}
-}
-
 // readConf parses path and all included files. A variable that no file defines
 // comes from the environment of this process.
 func readConf(path string) (*confFile, error) {
-	c := newConfFile()
-	tree, err := c.parseFile(path, confPos{path, 1}, nil /* includeStack */, &confBlock{blocks: map[string]confPos{}})
+	c, err := scanConf(path)
+	if err != nil {
+		return nil, err
+	}
+	tree, err := c.parse(path)
 	if err != nil {
 		return nil, err
 	}
@@ -213,185 +210,58 @@ func readConf(path string) (*confFile, error) {
 	return c, nil
 }
 
-// confBlock is a block, list or quoted string that the configuration scanner has opened and not yet closed.
-type confBlock struct {
-	pos    confPos
-	blocks map[string]confPos // the blocks inside, by name
-}
-
-// confTokenPattern matches comments, strings (also of several lines, in parentheses), includes, URLs, brackets and bare
-// words.
-var confTokenPattern = regexp.MustCompile(`(?i)#.*|//.*|"(?:\\.|[^"\\])*"|'[^']*'|\((?s:.*?)(?:\n\)(?:\n|$)|$)|` +
-	`include[ \t]+("[^"]*"|'[^']*'|[^\s;}]+)|[a-z+-]+://[^\s,;\]}]*|[{}\[\]]|[^\s{}\[\],;:=]+`)
-
-// parseFile parses the nats-server configuration file at path. The server's own parser does the real work. But first, a
-// rough scan collects what that parser doesn't tell: the files that are included, the source text of values, and blocks
-// that replace earlier ones. Those go into c.
-//
-// The scan parses each included file separately, so that an error refers to a line of that file. includePos is the
-// position of the include directive that named path, outerBlock is the block around it, and includeStack lists the
-// files that are including this one.
-func (c *confFile) parseFile(path string, includePos confPos, includeStack []string, outerBlock *confBlock) (map[string]any, error) {
-	if slices.Contains(includeStack, path) {
-		return nil, &confError{pos: includePos, problem: "includes itself through " + path, fix: "remove the include"}
-	}
-	if len(includeStack) > maxIncludeDepth || len(c.files) == maxConfFiles {
-		problem := fmt.Sprintf("includes may be nested %d deep, and number %d", maxIncludeDepth, maxConfFiles)
-		return nil, &confError{pos: includePos, problem: problem, fix: "join some of the files"}
-	}
-
-	data, err := c.readWithinTotalLimit(path)
-	switch {
-	case errors.Is(err, errTooLarge):
-		return nil, limitError(confPos{path, 1}, errTooLarge)
-	case errors.Is(err, fs.ErrNotExist) && len(includeStack) > 0:
-		return nil, missingIncludeError(path, includePos)
-	case err != nil:
-		return nil, &confError{pos: includePos, problem: err.Error(), fix: "run as a user who may read the configuration", readErr: err}
-	}
-
-	if _, isRepeated := c.fileOrder[path]; !isRepeated {
-		c.fileOrder[path] = len(c.files)
-	}
-	c.files = append(c.files, path)
-	includeStack = append(slices.Clip(includeStack), path)
-	if bytes.HasPrefix(data, []byte("\uFEFF")) || bytes.ContainsRune(data, 0) { // UTF-16 has a zero byte beside each Latin letter
-		return nil, &confError{
-			pos: confPos{path, 1}, problem: "it has the byte order mark or the encoding of Notepad, and nats-server would not start",
-			fix: "save it as UTF-8 without a byte order mark (BOM)",
+// parse parses the configuration at path with the server's own parser. Call it only after scanConf has returned c.
+func (c *confFile) parse(path string) (tree map[string]any, err error) {
+	start := confPos{path, 1}
+	defer func() {
+		if recover() != nil { // the parser panics on some unbalanced brackets
+			err = &confError{
+				pos: start, problem: "the nats-server configuration parser cannot read this file, or a file that it includes",
+				fix: "check its brackets and quotes",
+			}
 		}
-	}
-
-	text := string(data)
-	unclosed, err := c.scan(path, text, includeStack, outerBlock)
+	}()
+	tree, err = conf.ParseFileWithChecks(path)
 	if err != nil {
-		return nil, err
-	}
-
-	// Let the caller prepare for parsing this text, for example by defining the variables that it uses.
-	if c.beforeParse != nil {
-		c.beforeParse(text)
-	}
-	tree, err := conf.ParseFileWithChecks(path)
-	if err != nil {
-		return nil, locateParseError(err, path, unclosed)
+		return nil, c.locateParseError(err, path)
 	}
 	if err := new(expansion).measure(tree, 0 /* depth */); err != nil {
-		return nil, limitError(confPos{path, 1}, err)
+		return nil, limitError(start, err)
 	}
 	return tree, nil
 }
 
-// scan goes through the tokens of the file at path, and records in c what nats-server's parser doesn't tell. It parses
-// the included files as it meets them. It returns the blocks and quotes that are still open at the end of text.
-func (c *confFile) scan(path, text string, includeStack []string, outerBlock *confBlock) (unclosed []*confBlock, err error) {
-	// In "port: 4222" or "tls {", the word before a value or bracket is its key, so lastWord keeps the latest word.
-	openBlocks := []*confBlock{outerBlock}
-	lastWord := confKey{}
-	earlierWords := map[string]bool{} // these include the names of all variables defined so far
-	pos := confPos{path, 1}
-	linesCountedTo := 0 // pos.line has counted the line breaks up to this offset
-	matches, err := c.tokenize(text)
-	if err != nil {
-		return nil, limitError(pos, err)
-	}
-	for _, match := range matches {
-		if len(openBlocks) > maxConfDepth+1 {
-			return nil, limitError(pos, errTooDeep)
-		}
-
-		// match[0:2] are the offsets of the token. For an include directive, match[2:4] are those of the file name, and
-		// otherwise -1.
-		word := text[match[0]:match[1]]
-		pos.line += strings.Count(text[linesCountedTo:match[0]], "\n")
-		linesCountedTo = match[0]
-		currentBlock := openBlocks[len(openBlocks)-1]
-		switch {
-		case word[0] == '#', strings.HasPrefix(word, "//"): // a comment, which leaves lastWord as it is
-			continue
-		case match[2] >= 0: // an include directive
-			included := strings.Trim(text[match[2]:match[3]], `"'`)
-			includedTree, err := c.parseFile(filepath.Join(filepath.Dir(path), included), pos, includeStack, currentBlock)
-			if err != nil {
-				return nil, err
-			}
-			for key := range includedTree {
-				earlierWords[key] = true
-			}
-		case word == "{", word == "[":
-			name := strings.ToLower(lastWord.key)
-
-			// A block with the same name as an earlier one in the same parent replaces it.
-			if earlierPos, ok := currentBlock.blocks[name]; ok && name != "" && word == "{" {
-				c.replaced = append(c.replaced, replacedBlock{lastWord.key, lastWord.pos, earlierPos})
-			}
-			currentBlock.blocks[name] = lastWord.pos
-			openBlocks = append(openBlocks, &confBlock{pos, map[string]confPos{}})
-		case (word == "}" || word == "]") && len(openBlocks) > 1:
-			openBlocks = openBlocks[:len(openBlocks)-1]
-		default: // a word: a key or a value
-			// In case this is a value, save its text under the word before it.
-			if lastWord.key != "" {
-				c.rawValues[lastWord] = word
-			}
-
-			if name, isVariable := strings.CutPrefix(word, "$"); isVariable && !earlierWords[name] && isInEnvironment(name) {
-				c.environmentRefs = append(c.environmentRefs, confKey{pos, name})
-			}
-
-			// Treat an unterminated quote as an open block, so that a parse error points to it.
-			if isUnterminatedQuote(word) {
-				openBlocks = append(openBlocks, &confBlock{pos, map[string]confPos{}})
-			}
-			lastWord = confKey{pos, strings.Trim(word, `"'`)}
-			earlierWords[lastWord.key] = true
-			continue // skip the reset below
-		}
-		lastWord = confKey{pos: pos} // after a bracket or include, no key is waiting for a value
-	}
-	return openBlocks[1:], nil
-}
-
-func isUnterminatedQuote(word string) bool {
-	quote := word[:1]
-	isQuoted := quote == `"` || quote == "'"
-	return isQuoted && !strings.HasSuffix(word[1:], quote)
-}
-
-// missingIncludeError describes an include directive at includePos that names path, a file that doesn't exist.
-func missingIncludeError(path string, includePos confPos) error {
-	err := &confError{
-		pos: includePos, problem: fmt.Sprintf("the included file %s does not exist: the server would not start", path),
-		fix: "create it, it may be empty, or remove the include (paths are relative to this file)",
-	}
-	if strings.HasSuffix(filepath.ToSlash(includePos.file), nodeconf.CommonConf) {
-		err.problem += ". Only nats.conf itself is copied to the nodes, not the files that it includes"
-		err.fix = "replace the include in nats.conf with the contents of that file"
-	}
-	return err
-}
-
-var parseErrorPattern = regexp.MustCompile(`^(?:Parse error|variable reference for '([^']*)') on line (\d+)(?:: '(.*)'| .*)$`)
+var (
+	parseErrorPattern   = regexp.MustCompile(`^(?:Parse error|variable reference for '([^']*)') on line (\d+)(?:: '(.*)'| .*)$`)
+	includeErrorPattern = regexp.MustCompile(`^error parsing include file '(.*?)', `)
+)
 
 // locateParseError converts an error from the nats-server configuration parser to a confError with a position. If the file
 // ends inside a block, the position is the start of the innermost open block.
-func locateParseError(err error, path string, openBlocks []*confBlock) error {
-	confErr := &confError{pos: confPos{path, 1}, problem: err.Error(), fix: "correct the line; nats-server -t shows what it expects"}
+func (c *confFile) locateParseError(err error, path string) error {
+	// The message has one prefix for each include that leads to the file with the error.
+	problem := err.Error()
+	for m := includeErrorPattern.FindStringSubmatch(problem); m != nil; m = includeErrorPattern.FindStringSubmatch(problem) {
+		path = filepath.Join(filepath.Dir(path), m[1])
+		problem = problem[len(m[0]):]
+	}
+	confErr := &confError{pos: confPos{path, 1}, problem: problem, fix: "correct the line; nats-server -t shows what it expects"}
 
 	// m[1] is the name of an undefined variable, m[2] the line, and m[3] the parser's message.
-	m := parseErrorPattern.FindStringSubmatch(err.Error())
+	m := parseErrorPattern.FindStringSubmatch(problem)
 	if m == nil {
 		return confErr
 	}
 	confErr.pos.line, _ = strconv.Atoi(m[2])
+	unclosedPos, isUnclosed := c.unclosed[path]
 	switch {
 	case m[1] != "":
 		confErr.variable = m[1]
 		confErr.problem = "nothing defines $" + m[1] + ": the server would not start"
 		confErr.fix = "set " + m[1] + " before this line; an included file does not see the variables of the file that includes it, " +
 			"and the server does not see those of your shell"
-	case len(openBlocks) > 0:
-		confErr.pos = openBlocks[len(openBlocks)-1].pos
+	case isUnclosed:
+		confErr.pos = unclosedPos
 		confErr.problem = "this block, list or text is never closed"
 		confErr.fix = "add the missing bracket or quote"
 	default:

@@ -7,21 +7,29 @@ import (
 	"unibus.internal/bus/wire/userfile"
 )
 
-// These limits keep the parsing time linear in the configuration's size. A file is parsed again for each file that
-// includes it, directly or indirectly, and each time it is included.
+// These limits bound the time and memory that parsing takes. A file counts again each time it is included.
 const (
 	maxConfSize     = 8 << 20
 	maxConfFiles    = 20_000
 	maxIncludeDepth = 16
 	maxConfTokens   = 600_000 // enough for 50,000 users with their keys and permissions
 	maxConfDepth    = 64
+	maxTokenSize    = 1 << 20 // of one key or value
+	maxVariables    = 100_000 // enough for a password variable for each user
+
+	// maxFindings limits the findings of one check, which are compared with each other.
+	maxFindings = 1000
 )
 
 var (
-	errTooLarge      = fmt.Errorf("a configuration may have at most %d MiB, counting all included files", maxConfSize>>20)
-	errTooManyTokens = fmt.Errorf("a configuration may have at most %d keys, values, brackets and comments", maxConfTokens)
-	errTooDeep       = fmt.Errorf("blocks and lists may be nested at most %d deep", maxConfDepth)
-	errExpandsTooFar = fmt.Errorf("with its variables expanded, a configuration may have at most %d values and %d MiB",
+	errTooLarge         = fmt.Errorf("a configuration may have at most %d MiB, counting all included files", maxConfSize>>20)
+	errTooManyTokens    = fmt.Errorf("a configuration may have at most %d keys, values, brackets and comments", maxConfTokens)
+	errTooDeep          = fmt.Errorf("blocks and lists may be nested at most %d deep", maxConfDepth)
+	errIncludesTooDeep  = fmt.Errorf("includes may be nested at most %d deep", maxIncludeDepth)
+	errTooManyVariables = fmt.Errorf("a configuration may use at most %d different variables", maxVariables)
+	errTokenTooLong     = fmt.Errorf("a key or value may have at most %d MiB", maxTokenSize>>20)
+	errTooManyFiles     = fmt.Errorf("a configuration may have at most %d files, counting each include", maxConfFiles)
+	errExpandsTooFar    = fmt.Errorf("with its variables expanded, a configuration may have at most %d values and %d MiB",
 		maxConfTokens, maxExpandedSize>>20)
 )
 
@@ -50,17 +58,6 @@ func (c *confFile) readWithinTotalLimit(path string) ([]byte, error) {
 		return nil, errTooLarge
 	}
 	return data, err
-}
-
-// tokenize returns the matches of confTokenPattern in one file of the configuration. It returns errTooManyTokens once
-// all files together exceed maxConfTokens.
-func (c *confFile) tokenize(text string) ([][]int, error) {
-	matches := confTokenPattern.FindAllStringSubmatchIndex(text, maxConfTokens-c.tokenCount+1)
-	c.tokenCount += len(matches)
-	if c.tokenCount > maxConfTokens {
-		return nil, errTooManyTokens
-	}
-	return matches, nil
 }
 
 // expansion is the size of a parsed configuration, with each variable replaced by its value. The parser shares that

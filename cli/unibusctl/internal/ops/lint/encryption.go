@@ -5,8 +5,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
-	"strings"
 
 	"unibus.internal/cli/unibusctl/internal/diag"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
@@ -21,9 +19,12 @@ func isEncryptionSetting(key string) bool {
 // NamesEncryptionKey reports whether the text of an operator's configuration file contains the name of a JetStream
 // encryption setting. It is used for remote nodes, whose stores can't be inspected.
 func NamesEncryptionKey(text []byte) bool {
-	return slices.ContainsFunc(confTokenPattern.FindAllString(string(text), -1), func(word string) bool {
-		return isEncryptionSetting(strings.Trim(word, `"'`))
-	})
+	for token := range lexConf(string(text)) {
+		if token.kind == lexemeKey && isEncryptionSetting(token.text) {
+			return true
+		}
+	}
+	return false
 }
 
 // checkEncryption reports a JetStream encryption key, because unibus can't check encrypted files for corruption. A new

@@ -29,26 +29,8 @@ func (e *UnsetVariableError) Error() string { return e.At + ": the variable on t
 //
 // The parser looks up $VARIABLES in the process's environment, and stops at the first that is unset. So defineEnvVar is
 // called beforehand with each such name, and can set it in the environment.
-func ParseForeignConf(path string, defineEnvVar func(variable string)) (tree map[string]any, err error) {
-	defer func() {
-		if recover() != nil { // the parser panics on some unbalanced brackets
-			err = bus.E(bus.Invalid, "%s: the nats-server configuration parser cannot read this file, or a file that it includes", path).
-				WithHint("check its brackets and quotes")
-		}
-	}()
-
-	c := newConfFile()
-	c.beforeParse = func(text string) {
-		for _, match := range variablePattern.FindAllStringSubmatch(text, -1) { // match[1] is the variable's name
-			if !isInEnvironment(match[1]) {
-				defineEnvVar(match[1])
-			}
-		}
-	}
-
-	// This is the top-level file. So errors about opening it point at its own first line, no files include it, and it
-	// starts in an empty block.
-	tree, err = c.parseFile(path, confPos{path, 1}, nil, &confBlock{blocks: map[string]confPos{}})
+func ParseForeignConf(path string, defineEnvVar func(variable string)) (map[string]any, error) {
+	tree, err := parseWithVariables(path, defineEnvVar)
 	var confErr *confError
 	if !errors.As(err, &confErr) {
 		return tree, err
@@ -71,6 +53,19 @@ func ParseForeignConf(path string, defineEnvVar func(variable string)) (tree map
 		bus.ShellLiteral(confErr.fix))
 }
 
+func parseWithVariables(path string, defineEnvVar func(variable string)) (map[string]any, error) {
+	c, err := scanConf(path)
+	if err != nil {
+		return nil, err
+	}
+	for name, isDefined := range c.variables {
+		if !isDefined {
+			defineEnvVar(name)
+		}
+	}
+	return c.parse(path)
+}
+
 // isInEnvironment reports whether the environment sets variable to a value that nats-server's parser accepts.
 func isInEnvironment(variable string) bool {
 	value, isSet := os.LookupEnv(variable)
@@ -82,7 +77,6 @@ func isInEnvironment(variable string) bool {
 }
 
 var (
-	variablePattern    = regexp.MustCompile(`\$([^\s,;}\]'"]+)`)
 	numberErrorPattern = regexp.MustCompile(`^(integer|float|expected (integer|float|Zulu|boolean))`)
 
 	// quotedInputPattern matches the end of a parser error, starting where it first quotes the input.

@@ -3,6 +3,7 @@ package lint
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -50,10 +51,25 @@ type linter struct {
 	conf     *confFile // nil until loadConfig succeeds
 	running  *linter   // the configuration that the server runs with; nil: no comparison
 	findings diag.Findings
+
+	hasTooManyFindings bool // findings is incomplete
 }
 
-// addFinding records a finding. It redacts secrets and drops duplicates.
+// addFinding records a finding. It redacts secrets and drops duplicates. After maxFindings, it records only that
+// there are more.
 func (l *linter) addFinding(s diag.Severity, at confPos, problem, fix string) {
+	if l.hasTooManyFindings {
+		return
+	}
+	if len(l.findings) >= maxFindings {
+		l.hasTooManyFindings = true
+		l.findings = append(l.findings, diag.Finding{
+			File: l.path(mainConf), Severity: diag.Critical, Fix: "check that this is the right configuration, and correct the others first",
+			Problem: fmt.Sprintf("has more problems than the limit of %d, so the rest aren't shown", maxFindings),
+		})
+		return
+	}
+
 	f := diag.Finding{File: at.file, Line: at.line, Severity: s, Problem: bus.RedactSecrets(problem), Fix: fix}
 	if !slices.Contains(l.findings, f) {
 		l.findings = append(l.findings, f)
@@ -65,9 +81,9 @@ func (l *linter) addCritical(at confPos, problem, fix string) {
 }
 
 // hasCriticalAt reports whether this line has a critical finding already. It lets the
-// rules report one mistake once.
+// rules report one mistake once, and none after maxFindings.
 func (l *linter) hasCriticalAt(at confPos) bool {
-	return slices.ContainsFunc(l.findings, func(f diag.Finding) bool {
+	return l.hasTooManyFindings || slices.ContainsFunc(l.findings, func(f diag.Finding) bool {
 		return f.File == at.file && f.Line == at.line && f.Severity == diag.Critical
 	})
 }

@@ -63,10 +63,11 @@ func Review(ctx context.Context, c Change) (v Verdict) {
 	v.WasBroken = loaded.conf != nil && (loaded.setting(calloutPath) == nil || loaded.movedStoreDir() != nil)
 
 	// Downgrade the known findings before nats-server runs, or they would hide its errors as duplicates. A file that
-	// can't be parsed remains critical wherever nats-server would reject it too.
+	// can't be parsed remains critical wherever nats-server would reject it too. So does one whose findings are
+	// incomplete, because a new one may be missing.
 	for i, f := range next.findings {
 		isKnown := f.Severity == diag.Critical && next.isAboutSettings(f) && hasCritical(loaded, f)
-		if isKnown && (next.conf != nil || c.SkipsServer) {
+		if isKnown && (next.conf != nil || c.SkipsServer) && !next.hasTooManyFindings {
 			next.findings[i] = tolerated(f)
 		}
 	}

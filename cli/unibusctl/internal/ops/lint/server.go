@@ -35,8 +35,8 @@ func (l *linter) validateWithServer(ctx context.Context, binary string) {
 	}
 
 	l.checkServerVersion(ctx, binary)
-	if l.conf == nil {
-		return // loadConfig has reported the syntax error
+	if l.conf == nil || l.hasTooManyFindings {
+		return // the configuration is rejected already, and could overload the server
 	}
 
 	file, remove, err := l.runnableConfig()

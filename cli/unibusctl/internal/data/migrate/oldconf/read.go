@@ -103,36 +103,24 @@ func (r *reader) parseConf(path string) (map[string]any, error) {
 	environmentLock.Lock()
 	defer environmentLock.Unlock()
 
-	restoreFuncs := map[string]func(){}
+	var restoreFuncs []func()
 	defer func() {
 		for _, restore := range restoreFuncs {
 			restore()
 		}
 	}()
 
-	// setPlaceholder returns false if the variable already has a placeholder, or can't be set.
-	setPlaceholder := func(name string) bool {
-		if restoreFuncs[name] != nil {
-			return false
-		}
-		restoreFuncs[name] = saveEnvVar(name)
+	tree, err := lint.ParseForeignConf(path, func(name string) {
+		restoreFuncs = append(restoreFuncs, saveEnvVar(name))
 		placeholder := fmt.Sprintf("unset variable %d", len(r.unsetVariables))
 		r.unsetVariables[placeholder] = name
-		return os.Setenv(name, "'"+placeholder+"'") == nil
+		_ = os.Setenv(name, "'"+placeholder+"'") // the parser reports a variable that can't be set
+	})
+	if _, isUnset := errors.AsType[*lint.UnsetVariableError](err); isUnset {
+		return nil, bus.E(bus.Invalid, "%w", err).WithHint("set the variable in the environment. " +
+			"If the $ is part of a literal value, put that value in quotes")
 	}
-
-	// ParseForeignConf scans for undefined variables before it parses, so this repeats only if the scan missed one.
-	for {
-		tree, err := lint.ParseForeignConf(path, func(name string) { setPlaceholder(name) })
-		var unsetErr *lint.UnsetVariableError
-		if !errors.As(err, &unsetErr) {
-			return tree, err
-		}
-		if !setPlaceholder(unsetErr.Name) {
-			return nil, bus.E(bus.Invalid, "%w", err).WithHint("set the variable in the environment. " +
-				"If the $ is part of a literal value, put that value in quotes")
-		}
-	}
+	return tree, err
 }
 
 // saveEnvVar returns a function that restores an environment variable to its current state.
