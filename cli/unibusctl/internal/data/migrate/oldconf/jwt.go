@@ -2,7 +2,6 @@ package oldconf
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
@@ -35,7 +34,7 @@ type claims struct {
 
 // decodeJWT decodes the first JWT in text, and verifies that its issuer signed it. source is the file or setting that
 // text came from, and gives the claims their location.
-func decodeJWT(source value, text string) (claims, error) {
+func (r *reader) decodeJWT(source value, text string) (claims, error) {
 	parts := strings.Split(jwtPattern.FindString(text), ".")
 	if len(parts) != 3 {
 		return claims{}, errors.New("there is no JWT in this file or setting")
@@ -43,6 +42,10 @@ func decodeJWT(source value, text string) (claims, error) {
 
 	payload, payloadErr := base64.RawURLEncoding.DecodeString(parts[1])
 	signature, signatureErr := base64.RawURLEncoding.DecodeString(parts[2])
+	if !r.countValues(source, estimateValues(payload)) {
+		return claims{}, r.err
+	}
+
 	var fields struct {
 		Subject  string         `json:"sub"`
 		Issuer   string         `json:"iss"`
@@ -74,9 +77,12 @@ func decodeJWT(source value, text string) (claims, error) {
 }
 
 func (r *reader) readJWTFile(path string) {
+	if r.err != nil {
+		return // only the first error is reported
+	}
 	text, err := lint.ReadLimited(path)
 	if err != nil {
-		r.err = cmp.Or(r.err, error(bus.E(bus.Invalid, "%w", err)))
+		r.err = bus.E(bus.Invalid, "%w", err)
 		return
 	}
 	r.addJWT(value{file: path}, string(userfile.NormalizeText(text)))
@@ -85,7 +91,7 @@ func (r *reader) readJWTFile(path string) {
 // addJWT decodes the JWT in text, which came from source. The newest JWT of each operator, account and user is kept in
 // r.jwts, and the ones that it supersedes in r.olderJWTs.
 func (r *reader) addJWT(source value, text string) {
-	jwt, err := decodeJWT(source, text)
+	jwt, err := r.decodeJWT(source, text)
 	if err != nil {
 		r.fail(source, "%v", err)
 		return

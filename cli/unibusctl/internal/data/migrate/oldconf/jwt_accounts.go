@@ -283,7 +283,7 @@ func (r *reader) isImportAuthorized(importer *Account, imp Import, token value) 
 		return true // the plan reports the missing exporter
 	}
 
-	activation, err := decodeJWT(token, r.text(token))
+	activation, err := r.decodeJWT(token, r.text(token))
 	_, isSigned := r.findSigningKey(exporter, activation.issuer)
 	isTokenValid := err == nil && isSigned && activation.subject == importer.ID && r.isCurrent(activation) &&
 		wildcard.Covers(r.text(activation.nats.get("subject")), imp.Subject)

@@ -182,6 +182,9 @@ func (r *reader) expandTemplate(pattern string, user, account claims) []string {
 		var extended []string
 		for _, prefix := range patterns {
 			for _, text := range values {
+				if !r.countValues(user.nats, 1+(len(prefix)+len(text)+len(pattern))/bytesPerValue) {
+					return nil
+				}
 				extended = append(extended, prefix+pattern[consumed:span[0]]+text)
 			}
 		}

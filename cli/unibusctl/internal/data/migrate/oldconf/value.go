@@ -74,6 +74,7 @@ type reader struct {
 	jwtIndex       map[jwtKey]int    // index in jwts
 	olderJWTs      []claims          // superseded JWTs
 
+	valuesRead       int // see countValues
 	nestedValueCount int // how many values flagUnknownKeysIn has visited
 
 	systemAccountID string // the ID of the system account
@@ -124,6 +125,9 @@ func (r *reader) fields(v value) (fields []value) {
 		r.failType(v, "a block in { }")
 	}
 
+	if !r.countValues(v, len(block)) {
+		return nil
+	}
 	for key, raw := range block {
 		fields = append(fields, v.child(key, raw))
 	}
@@ -139,6 +143,10 @@ func (r *reader) items(v value) (items []value) {
 	if !ok && v.raw != nil {
 		return []value{v}
 	}
+	if !r.countValues(v, len(list)) {
+		return nil
+	}
+	items = slices.Grow(items, len(list))
 	for _, raw := range list {
 		items = append(items, v.child(v.key, raw))
 	}

@@ -139,7 +139,7 @@ func Make(old *oldconf.Installation, o Options) (*Plan, error) {
 	// Use empty slices, so that the JSON output has [] instead of null.
 	p.Plan = Plan{Programs: []*Program{}, Shares: []bus.AppShare{}, ServerSettings: []ServerSetting{}, Findings: []Finding{}, Replaced: []string{}}
 
-	for _, step := range []func() error{p.planAccounts, p.applyUsage, p.planPrograms, p.checkNamesUsed, p.planInstallation} {
+	for _, step := range []func() error{p.checkSize, p.planAccounts, p.applyUsage, p.planPrograms, p.checkNamesUsed, p.planInstallation} {
 		if err := step(); err != nil {
 			return nil, err
 		}

@@ -110,7 +110,9 @@ func fitsGrant(pattern, direction string) bool {
 // widenToFit returns a pattern that is valid in a unibus grant, and that matches at least the subjects that subject
 // matches. Invalid tokens become "*".
 func widenToFit(subject string) string {
-	tokens := strings.Split(subject, ".")
+	// Any further tokens stay in the last one, which the second loop removes.
+	const moreThanFit = 66 // a pattern has at most 128 characters
+	tokens := strings.SplitN(subject, ".", moreThanFit)
 	for i, token := range tokens {
 		isMisplaced := token == ">" && i < len(tokens)-1
 		if isMisplaced || !fitsGrant(token, "publish") {
