@@ -19,10 +19,16 @@ const (
 	maxValues = 800_000
 	// maxNames limits the users, rooms, grants, members and the like, each of which takes more memory than a setting.
 	maxNames = 200_000
+	// maxTests limits the tests, each of which takes far more memory than its text.
+	maxTests = 100_000
 	// maxSettings is more than the number of settings that any entry has. The keys of a larger mapping count as names.
 	maxSettings = 16
 	// maxDepth limits how deeply mappings and lists are nested. The deepest setting is at level 8.
 	maxDepth = 64
+	// MaxKeyFileBytes limits a file of an issuer's keys, and the sum of those that one access file refers to. One has a few KiB.
+	MaxKeyFileBytes = 1 << 20
+	// maxKeyBytes limits a key, which errors and tests repeat. YAML allows 1,024 characters, but any number after a "?".
+	maxKeyBytes = 4096
 )
 
 var (
@@ -45,7 +51,8 @@ func limitError(cause error) error {
 }
 
 // checkTextLimits rejects a text whose YAML tree could be too large. The YAML library builds the whole tree before
-// anything can count it, so this counts the punctuation instead. Each mark adds at most two nodes, or one comment.
+// anything can count it, so this counts the punctuation instead. Each mark adds at most two nodes, or one comment,
+// anchor or tag.
 func checkTextLimits(text []byte) error {
 	// The library copies a directive's prefix into every node that uses it.
 	if tagDirectivePattern.Match(text) {
@@ -55,7 +62,7 @@ func checkTextLimits(text []byte) error {
 	marks := 0
 	for i, c := range text {
 		switch c {
-		case ':', ',', '?', '[', '{', '#':
+		case ':', ',', '?', '[', '{', '#', '&', '!':
 			marks++
 		case '-':
 			if startsListItem := i+1 == len(text) || text[i+1] <= ' ' || text[i+1] > '~'; startsListItem {
@@ -105,6 +112,9 @@ func (s *treeSize) add(n *yaml.Node, depth, pathLength int) error {
 	for i, child := range n.Content {
 		childPathLength := pathLength
 		if key := n.Content[i-i%2]; n.Kind == yaml.MappingNode && !isMergeKey(key) {
+			if len(resolveAlias(key).Value) > maxKeyBytes {
+				return fmt.Errorf("line %d: a name is longer than the limit of %d bytes", key.Line, maxKeyBytes)
+			}
 			childPathLength++
 		}
 		if err := s.add(child, depth+1, childPathLength); err != nil {

@@ -2,7 +2,10 @@ package accessfile
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 
@@ -36,16 +39,19 @@ func TestOversizedStructuresAreRejected(t *testing.T) {
 		"nested aliases": {
 			overridden + "    l0: &l0 x\n" + repeatNumbered("    l%[2]d: &l%[2]d ["+strings.Repeat("*l%[1]d, ", 9)+"]\n", 12), "limit of 800000 values",
 		},
-		"repeated text":  {"a: &a " + strings.Repeat("x", 1<<20) + "\nb: [" + strings.Repeat("*a, ", 100) + "]", "limit of 16 MiB"},
-		"flow list":      {"tests: [" + strings.Repeat("a,", 7<<20) + "]", "limit of 800000 values"},
-		"block list":     {"tests:\n" + strings.Repeat("-\n", 7<<20), "limit of 800000 values"},
-		"many names":     {"users: {" + repeatNumbered("u%d-%d,", 200_001) + "}", "limit of 200000 users"},
-		"comments":       {strings.Repeat("#\n\n", 5<<20), "limit of 800000 values"},
-		"directives":     {repeatNumbered("%%TAG !t%d! x%d\n", 10) + "---\nusers: {}", "%TAG"},
-		"repeated user":  {"users:\n" + strings.Repeat("  ann: {}\n", 3), `line 3: mapping key "ann" already defined at line 2`},
-		"repeated field": {"!!null\n" + strings.Repeat("version: 3\n", 3), "already defined"},
-		"one duplicate":  {"rooms:\n" + repeatNumbered("  r%d-%d: {}\n", 50) + "  r0-1: {}", "already defined at line 2"},
-		"unknown fields": {repeatNumbered("f%d: %d\n", 50_000), "and 49995 more"},
+		"repeated text":    {"a: &a " + strings.Repeat("x", 1<<20) + "\nb: [" + strings.Repeat("*a, ", 100) + "]", "limit of 16 MiB"},
+		"flow list":        {"tests: [" + strings.Repeat("a,", 7<<20) + "]", "limit of 800000 values"},
+		"block list":       {"tests:\n" + strings.Repeat("-\n", 7<<20), "limit of 800000 values"},
+		"many names":       {"users: {" + repeatNumbered("u%d-%d,", 200_001) + "}", "limit of 200000 users"},
+		"many tests":       {"tests: {ann: [" + strings.Repeat("can publish ops,", maxTests+1) + "]}", "limit of 100000 tests"},
+		"anchors and tags": {"users: {" + repeatNumbered("&a%d !t u%d,", 300_000) + "}", "limit of 800000 values"},
+		"long name":        {"? " + strings.Repeat("x", 1<<20) + "\n: 1", "limit of 4096 bytes"},
+		"comments":         {strings.Repeat("#\n\n", 5<<20), "limit of 800000 values"},
+		"directives":       {repeatNumbered("%%TAG !t%d! x%d\n", 10) + "---\nusers: {}", "%TAG"},
+		"repeated user":    {"users:\n" + strings.Repeat("  ann: {}\n", 3), `line 3: mapping key "ann" already defined at line 2`},
+		"repeated field":   {"!!null\n" + strings.Repeat("version: 3\n", 3), "already defined"},
+		"one duplicate":    {"rooms:\n" + repeatNumbered("  r%d-%d: {}\n", 50) + "  r0-1: {}", "already defined at line 2"},
+		"unknown fields":   {repeatNumbered("f%d: %d\n", 50_000), "and 49995 more"},
 	} {
 		_, mib, err := parseMeasured(c.text)
 		if err == nil || !strings.Contains(err.Error(), c.want) || mib > 200 {
@@ -69,6 +75,38 @@ func TestManyUsersTakeLinearMemory(t *testing.T) {
 	}
 	if small, large := parseUsers(5_000), parseUsers(50_000); large > 12*small || large > 400 {
 		t.Errorf("5,000 users allocate %d MiB, and 50,000 allocate %d MiB", small, large)
+	}
+}
+
+func TestKeyFilesAreLimited(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "keys.json"), []byte(strings.Repeat(" ", MaxKeyFileBytes+1)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	_, err := ParseNamed(filepath.Join(dir, "access.yaml"), strings.NewReader("version: 3\nissuers: {ci: {keys: keys.json}}"))
+	if !strings.Contains(fmt.Sprint(err), "limited to 1 MiB in total") {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestMergeBuildsNoTreeUntilAMistakeIsLocated(t *testing.T) {
+	var parts []File
+	for _, name := range []string{"a", "b", "c"} {
+		part, err := ParseNamed(name, strings.NewReader(fmt.Sprintf(
+			"version: 3\nusers:\n  %s: {}\ninvites:\n- handles: %[1]s1-*\n- handles: %[1]s2-*\ntests:\n  %[1]s: can publish ops", name)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		parts = append(parts, part)
+	}
+	f, err := Merge(parts...)
+	if err != nil || slices.ContainsFunc(parts, func(part File) bool { return part.source.root != nil }) {
+		t.Fatalf("Merge has kept a tree, or failed: %v", err)
+	}
+
+	got := f.Locate([]any{"users", "b", "role"}) + f.Locate([]any{"invites", 5}) + f.AtLine(f.Tests[0].Line) + f.AtLine(f.Tests[1].Line)
+	if want := "b:3: c:6: a:8: b:8: "; got != want {
+		t.Errorf("got the positions %q, want %q", got, want)
 	}
 }
 

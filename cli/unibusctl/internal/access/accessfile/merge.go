@@ -7,8 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"go.yaml.in/yaml/v3"
-
 	"unibus.internal/bus"
 )
 
@@ -19,29 +17,52 @@ import (
 // account, as long as they name different users and groups.
 func Merge(parts ...File) (File, error) {
 	merged := parts[0]
-	var clashes []string
+	var clashes clashList
+	inviteIndexes := map[string]int{} // in merged.Invites, by the invite's Handles
+	indexed := 0
 	for _, part := range parts[1:] {
-		clashes = append(clashes, findClashes(merged, part)...)
+		for ; indexed < len(merged.Invites); indexed++ {
+			inviteIndexes[merged.Invites[indexed].Handles] = indexed
+		}
+		clashes.find(merged, part, inviteIndexes)
 		merged.add(part)
 	}
-	if len(clashes) == 0 {
+	if clashes.count == 0 {
 		return merged, nil
 	}
-	return File{}, bus.E(bus.Invalid, "%s%s", NothingChanged, JoinMistakes(clashes))
+	return File{}, bus.E(bus.Invalid, "%s%s", NothingChanged, joinFirstMistakes(clashes.reported, clashes.count))
 }
 
-// findClashes returns an error message for each user, room or other entry that both files define, and one if their
-// versions differ.
-func findClashes(first, second File) (clashes []string) {
+// clashList counts the conflicts between files, and has messages for the first of them.
+type clashList struct {
+	reported []string
+	count    int
+}
+
+// add counts a conflict. It calls describe only if the message will be shown, because finding a line takes time.
+func (c *clashList) add(describe func() string) {
+	c.count++
+	if c.count <= MaxReportedMistakes {
+		c.reported = append(c.reported, describe())
+	}
+}
+
+// find adds each user, room or other entry that both files define, and a difference between their versions.
+// inviteIndexes maps the Handles of first's invites to their indexes.
+func (c *clashList) find(first, second File, inviteIndexes map[string]int) {
 	position := func(f File, path ...any) string { return strings.TrimSuffix(f.source.locate(path), ": ") }
 	report := func(thing string, path ...any) {
-		clashes = append(clashes, fmt.Sprintf("%s: %s is already defined at %s", position(second, path...), thing, position(first, path...)))
+		c.add(func() string {
+			return fmt.Sprintf("%s: %s is already defined at %s", position(second, path...), thing, position(first, path...))
+		})
 	}
 
 	// The versions must match, because the version decides what an omission means.
 	if firstVersion, secondVersion := cmp.Or(first.Version, 1), cmp.Or(second.Version, 1); firstVersion != secondVersion {
-		clashes = append(clashes, fmt.Sprintf("%s: the file has version %d, and %s has version %d: all files need the same version",
-			position(second, "version"), secondVersion, first.source.name, firstVersion))
+		c.add(func() string {
+			return fmt.Sprintf("%s: the file has version %d, and %s has version %d: all files need the same version",
+				position(second, "version"), secondVersion, first.source.name, firstVersion)
+		})
 	}
 
 	if first.SSO != nil && second.SSO != nil {
@@ -71,12 +92,13 @@ func findClashes(first, second File) (clashes []string) {
 	}
 
 	for n, invite := range second.Invites {
-		if other := slices.IndexFunc(first.Invites, func(i Invite) bool { return i.Handles == invite.Handles }); other >= 0 {
-			clashes = append(clashes, fmt.Sprintf("%s: an invite for %.40q is already defined at %s",
-				position(second, "invites", n), invite.Handles, position(first, "invites", other)))
+		if other, isDefined := inviteIndexes[invite.Handles]; isDefined {
+			c.add(func() string {
+				return fmt.Sprintf("%s: an invite for %.40q is already defined at %s",
+					position(second, "invites", n), invite.Handles, position(first, "invites", other))
+			})
 		}
 	}
-	return clashes
 }
 
 func commonKeys[M ~map[K]V, K cmp.Ordered, V any](a, b M) (keys []K) {
@@ -105,8 +127,7 @@ func (f *File) add(other File) {
 	f.Accounts = Union(f.Accounts, other.Accounts)
 	f.Invites = append(f.Invites, other.Invites...)
 
-	// Merge the YAML documents too, which are used to locate errors. That shifts other's line numbers by offset, so
-	// shift those of its tests to match.
+	// Keep other's text, which is used to locate errors.
 	offset := f.source.add(other.source)
 	for _, t := range other.Tests {
 		t.Line += offset
@@ -123,60 +144,13 @@ func Union[M ~map[K]V, K comparable, V any](a, b M) M {
 	return a
 }
 
-// add merges part, the YAML document of another file, into s. Each line number in the result must identify one file, so
-// that errors can be located. So part's lines are renumbered to follow those of s: if s ends at line 40, part's line 3
-// becomes 43. add returns that offset.
+// add appends part to the merged files of s, and returns its lineOffset.
 func (s *source) add(part *source) (offset int) {
-	// Find the last line number in use. Merging drops a key that is already present, so the last lines of the previous
-	// file may be missing from the tree. They are still taken.
-	offset = lastLine(s.tree())
-	if n := len(s.mergedFiles); n > 0 {
-		offset = max(offset, s.mergedFiles[n-1].end)
+	last := s
+	if len(s.merged) > 0 {
+		last = s.merged[len(s.merged)-1]
 	}
-
-	// Renumber, and remember which range of lines belongs to part.
-	shiftLines(part.tree(), offset)
-	s.mergedFiles = append(s.mergedFiles, mergedFile{part.name, offset, lastLine(part.root) /* end */})
-	mergeNodes(s.root.Content[0], part.root.Content[0])
-	return offset
-}
-
-func lastLine(n *yaml.Node) int {
-	line := n.Line
-	for _, child := range n.Content {
-		line = max(line, lastLine(child))
-	}
-	return line
-}
-
-func shiftLines(n *yaml.Node, offset int) {
-	n.Line += offset
-	for _, child := range n.Content {
-		shiftLines(child, offset)
-	}
-}
-
-// mergeNodes recursively adds the entries of the YAML node src to dst, so that source.locate finds the entries of both
-// files.
-func mergeNodes(dst, src *yaml.Node) {
-	switch {
-	case dst.Kind == yaml.ScalarNode && src.Kind != yaml.ScalarNode: // dst is a section without entries
-		*dst = *src
-	case dst.Kind != src.Kind: // can't be merged, so keep dst
-	case dst.Kind == yaml.SequenceNode:
-		dst.Content = append(dst.Content, src.Content...)
-	case dst.Kind == yaml.MappingNode:
-		// Content alternates between keys and values.
-		values := map[string]*yaml.Node{}
-		for pair := range slices.Chunk(dst.Content, 2) {
-			values[pair[0].Value] = pair[1]
-		}
-		for pair := range slices.Chunk(src.Content, 2) {
-			if existing := values[pair[0].Value]; existing != nil {
-				mergeNodes(existing, pair[1])
-			} else {
-				dst.Content = append(dst.Content, pair...)
-			}
-		}
-	}
+	part.lineOffset = last.lineOffset + len(last.text) // no file has more lines than bytes
+	s.merged = append(s.merged, part)
+	return part.lineOffset
 }

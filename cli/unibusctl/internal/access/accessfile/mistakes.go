@@ -45,16 +45,18 @@ func explainTypeError(err error) error {
 		mistakes = append(mistakes, text)
 	}
 
-	if more := len(list.Errors) - len(mistakes); more > 0 {
-		mistakes = append(mistakes, fmt.Sprintf("and %d more", more))
-	}
-	return errors.New(strings.Join(mistakes, "; "))
+	return errors.New(joinFirstMistakes(mistakes, len(list.Errors)))
 }
 
 // JoinMistakes returns the first MaxReportedMistakes of mistakes as one text, which also counts the others.
 func JoinMistakes(mistakes []string) string {
-	text := strings.Join(mistakes[:min(len(mistakes), MaxReportedMistakes)], "; ")
-	if more := len(mistakes) - MaxReportedMistakes; more > 0 {
+	return joinFirstMistakes(mistakes[:min(len(mistakes), MaxReportedMistakes)], len(mistakes))
+}
+
+// joinFirstMistakes returns the first of total mistakes as one text, which also counts the others.
+func joinFirstMistakes(first []string, total int) string {
+	text := strings.Join(first, "; ")
+	if more := total - len(first); more > 0 {
 		text += fmt.Sprintf("; and %d more", more)
 	}
 	return text

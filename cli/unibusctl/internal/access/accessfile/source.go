@@ -19,27 +19,25 @@ import (
 
 // source is the document from which a File was read.
 type source struct {
-	name string
-	text []byte
-	root *yaml.Node // see tree
+	name    string
+	text    []byte
+	root    *yaml.Node // see tree
+	invites int        // how many the document lists
 
-	mergedFiles []mergedFile // the files that Merge has added to root
+	merged []*source // the files that Merge has added, in order
+
+	// lineOffset is added to the lines of a merged file's tests, so that each line number identifies one file.
+	lineOffset int
 }
 
 // tree returns the document's YAML tree. It parses the text again at the first call, because the tree takes far more
-// memory than the File, and a single valid file never needs it.
+// memory than the File, and a valid file never needs it.
 func (s *source) tree() *yaml.Node {
 	if s.root == nil {
 		s.root = new(yaml.Node)
 		_ = yaml.Unmarshal(s.text, s.root) // Parse has accepted the text
 	}
 	return s.root
-}
-
-// mergedFile is a file that Merge has added. In the merged document, its lines are numbered from offset+1 to end.
-type mergedFile struct {
-	name        string
-	offset, end int
 }
 
 // NothingChanged begins the message of an error that is found before any step has run.
@@ -61,6 +59,7 @@ func ParseNamed(name string, r io.Reader) (File, error) {
 	// If parsing succeeded, or failed with an error other than a bus.Error, there are no line numbers to rewrite.
 	if !isParseErr {
 		f.source = origin
+		origin.invites = len(f.Invites)
 		if err != nil {
 			return f, err
 		}
@@ -87,8 +86,42 @@ func (s *source) locate(path []any) string {
 		return ""
 	}
 
+	files := slices.Concat([]*source{s}, s.merged)
+	if len(path) > 1 && path[0] == "invites" {
+		files, path = narrowToInvite(files, path)
+	}
+
+	// Use the first file that has the most of path.
+	position, bestDepth := "", -1
+	for _, file := range files {
+		if line, depth := file.follow(path); depth > bestDepth {
+			position = fmt.Sprintf("%s:%d: ", file.name, line)
+			bestDepth = depth
+		}
+		if bestDepth == len(path) {
+			break
+		}
+	}
+	return position
+}
+
+// narrowToInvite translates a path into the merged list of invites. It returns the one file that has the invite, and the
+// path within that file.
+func narrowToInvite(files []*source, path []any) ([]*source, []any) {
+	index, isIndex := path[1].(int)
+	for _, file := range files {
+		if isIndex && index < file.invites {
+			return []*source{file}, slices.Concat([]any{path[0], index}, path[2:])
+		}
+		index -= file.invites
+	}
+	return files, path
+}
+
+// follow returns how many of the keys in path this one document has, and the line of the last of them.
+func (s *source) follow(path []any) (line, depth int) {
 	node := s.tree().Content[0] // the top-level mapping of the YAML document
-	line := node.Line
+	line = node.Line
 	for _, key := range path {
 		name, value := findChild(node, fmt.Sprint(key))
 		if name == nil {
@@ -96,24 +129,25 @@ func (s *source) locate(path []any) string {
 		}
 		line = name.Line
 		node = value
+		depth++
 	}
-	return s.atLine(line)
+	return line, depth
 }
 
-// AtLine returns the position "NAME:LINE: " for a line of the merged document, in terms of the file that the line came
-// from. It returns "" if s is nil.
+// atLine returns the position "NAME:LINE: " for the Line of a test, in terms of the file that the test came from. It
+// returns "" if s is nil.
 func (s *source) atLine(line int) string {
 	if s == nil {
 		return ""
 	}
 
-	// s.mergedFiles lists the files that were merged into the first one. Their lines are numbered from offset+1 to end.
-	for _, part := range s.mergedFiles {
-		if part.offset < line && line <= part.end {
-			return fmt.Sprintf("%s:%d: ", part.name, line-part.offset)
+	file := s
+	for _, part := range s.merged {
+		if part.lineOffset < line {
+			file = part
 		}
 	}
-	return fmt.Sprintf("%s:%d: ", s.name, line)
+	return fmt.Sprintf("%s:%d: ", file.name, line-file.lineOffset)
 }
 
 // findChild returns the key and value nodes of the entry with the given key in a mapping. In a list, key is an index,

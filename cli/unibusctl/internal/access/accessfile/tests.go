@@ -101,6 +101,9 @@ func (t *Tests) UnmarshalYAML(n *yaml.Node) error {
 				sentences = sentences[0].Content
 			}
 			for _, sentence := range sentences {
+				if len(*t) == maxTests {
+					return fmt.Errorf("line %d: the file has more than the limit of %d tests", sentence.Line, maxTests)
+				}
 				test, err := parseTest(mapping.Content[i].Value, sentence.Value)
 				if err != nil {
 					return fmt.Errorf("line %d: %w", sentence.Line, err)

@@ -1,6 +1,7 @@
 package accessfile
 
 import (
+	"fmt"
 	"maps"
 	"path/filepath"
 	"slices"
@@ -57,6 +58,7 @@ func (f File) MentionsWorkloads() bool {
 // readKeyFiles replaces each issuer's keys setting that is a file name with the text of that file. A relative name is
 // resolved against dir.
 func (f File) readKeyFiles(dir string) error {
+	bytesLeft := MaxKeyFileBytes
 	for _, name := range slices.Sorted(maps.Keys(f.Issuers)) {
 		entry := f.Issuers[name]
 		path := strings.TrimSpace(string(entry.Keys))
@@ -67,7 +69,7 @@ func (f File) readKeyFiles(dir string) error {
 			path = filepath.Join(dir, path)
 		}
 
-		text, err := readKeyFile(path)
+		text, err := readKeyFile(path, &bytesLeft)
 		if err != nil {
 			return bus.E(bus.Invalid, "%s%sthe keys of issuer %.32s: %w", NothingChanged,
 				f.source.locate([]any{"issuers", name, "keys"}), name, err)
@@ -80,12 +82,17 @@ func (f File) readKeyFiles(dir string) error {
 
 // readKeyFile returns the issuer's public keys from the file at path, in normalized form. It returns an error unless
 // the file is a valid key set. An empty file must not pass, because an issuer without keys tells the nodes to fetch
-// them.
-func readKeyFile(path string) (string, error) {
+// them. It subtracts the file's size from bytesLeft.
+func readKeyFile(path string, bytesLeft *int) (string, error) {
 	text, err := userfile.ReadText(path)
 	if err != nil {
 		return "", err
 	}
+	*bytesLeft -= len(text)
+	if *bytesLeft < 0 {
+		return "", fmt.Errorf("the key files of an access file are limited to %d MiB in total", MaxKeyFileBytes>>20)
+	}
+
 	keys, err := bus.ParseIssuerKeys(text)
 	return bus.FormatIssuerKeys(keys), err
 }

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/wire/protocol"
 	"unibus.internal/bus/wire/userfile"
+	"unibus.internal/cli/unibusctl/internal/access/accessfile"
 	"unibus.internal/cli/unibusctl/internal/access/consequence"
 	"unibus.internal/cli/unibusctl/internal/clierr"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
@@ -91,6 +92,9 @@ func readSettingFile(flag, path string) (string, error) {
 	}
 	if len(text) == 0 {
 		return "", bus.E(bus.Invalid, "--%s: the file is empty", flag)
+	}
+	if len(text) > accessfile.MaxKeyFileBytes {
+		return "", bus.E(bus.Invalid, "--%s: the file is larger than the limit of %d MiB", flag, accessfile.MaxKeyFileBytes>>20)
 	}
 	return string(text), nil
 }
