@@ -254,6 +254,11 @@ func IsPlaceholder(s string) bool { return placeholderPattern.MatchString(s) }
 // splitAssignments splits a line into KEY=VALUE assignments as a shell would. It rejects syntax that needs a real shell,
 // because the inventory must mean the same to unibusctl and to a shell that sources it.
 func splitAssignments(text string) ([]assignment, error) {
+	const maxLineSize = 64 << 10 // errors quote the line, and look for keys that are similar to an unknown one
+	if len(text) > maxLineSize {
+		return nil, fmt.Errorf("the line is longer than the limit of %d KiB", maxLineSize>>10)
+	}
+
 	var assignments []assignment
 	for {
 		text = strings.TrimSpace(text)

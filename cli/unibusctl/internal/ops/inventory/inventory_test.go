@@ -140,3 +140,10 @@ func FuzzParseInventory(f *testing.F) {
 		}
 	})
 }
+
+func TestLineLengthIsLimited(t *testing.T) {
+	_, err := Parse("nodes.env", []byte(strings.Repeat("X", 1<<20)+"=1"))
+	if want := "nodes.env:1: the line is longer than the limit of 64 KiB"; err == nil || err.Error() != want {
+		t.Errorf("got %.200v, want %q", err, want)
+	}
+}

@@ -9,6 +9,7 @@ import (
 	"io"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 	"unicode"
@@ -226,6 +227,9 @@ func (f *File) add(path string, data []byte) error {
 	return nil
 }
 
+// maxWorkFactor is the scrypt work factor that the age library and tool write. It takes 256 MiB, which each step doubles.
+const maxWorkFactor = 18
+
 // Passphrase is an age identity that asks for a passphrase. It is called only for a file that is encrypted with one.
 type Passphrase func() (string, error)
 
@@ -237,6 +241,14 @@ type identityError struct{ error }
 func (p Passphrase) Unwrap(stanzas []*age.Stanza) ([]byte, error) {
 	if len(stanzas) != 1 || stanzas[0].Type != "scrypt" {
 		return nil, identityError{clierr.Usagef("the recovery file is encrypted to a key, and has no passphrase: set --age-identity FILE")}
+	}
+
+	if args := stanzas[0].Args; len(args) == 2 { // the salt and the work factor; age rejects anything else
+		if workFactor, _ := strconv.Atoi(args[1]); workFactor > maxWorkFactor {
+			return nil, identityError{bus.E(bus.Invalid, "the recovery file's passphrase has the work factor %d, but the limit is %d",
+				workFactor, maxWorkFactor).
+				WithHint("if you trust the file, decrypt it with age --decrypt, and encrypt the result again with age --passphrase")}
+		}
 	}
 
 	passphrase, err := p()

@@ -186,3 +186,11 @@ func TestOutdated(t *testing.T) {
 		}
 	}
 }
+
+func TestWorkFactorIsLimited(t *testing.T) {
+	header := "age-encryption.org/v1\n-> scrypt " + strings.Repeat("A", 22) + " 19\n" + strings.Repeat("A", 43) + "\n--- " + strings.Repeat("A", 43) + "\n"
+	_, err := readText(t, []byte(header), Passphrase(func() (string, error) { return "right", nil }))
+	if err == nil || !strings.Contains(err.Error(), "work factor 19, but the limit is 18") {
+		t.Errorf("got %v", err)
+	}
+}

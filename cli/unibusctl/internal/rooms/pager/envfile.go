@@ -8,6 +8,9 @@ import (
 	"unibus.internal/bus/wire/userfile"
 )
 
+// maxEnvFileLines limits a file of settings, each line of which can cause a warning.
+const maxEnvFileLines = 10_000
+
 var assignmentPattern = regexp.MustCompile(`^(?:export[ \t]+)?([A-Za-z_][A-Za-z0-9_]*)[ \t]*=[ \t]*`)
 
 // Assignment is one NAME=VALUE of an EnvFile.
@@ -30,6 +33,12 @@ type EnvFile struct {
 // secrets.
 func ParseEnvFile(data []byte) (file EnvFile, err error) {
 	text := string(userfile.NormalizeText(data))
+	if strings.Count(text, "\n") > maxEnvFileLines {
+		return file, bus.E(bus.Invalid, "the file has more than the limit of %d lines", maxEnvFileLines)
+	}
+
+	lineNumber := 1
+	uncounted := text // lineNumber has counted the line breaks before this
 	for rest := text; ; {
 		// A byte order mark can also appear in the middle of concatenated files.
 		rest = strings.TrimLeft(rest, " \t\r\n\uFEFF")
@@ -37,7 +46,9 @@ func ParseEnvFile(data []byte) (file EnvFile, err error) {
 			return file, nil
 		}
 
-		lineNumber := 1 + strings.Count(text[:len(text)-len(rest)], "\n")
+		lineNumber += strings.Count(uncounted[:len(uncounted)-len(rest)], "\n")
+		uncounted = rest
+
 		match := assignmentPattern.FindStringSubmatch(rest)
 		if match == nil {
 			if rest[0] != '#' && rest[0] != ';' { // lines that start with # or ; are comments
@@ -81,17 +92,18 @@ func valueBeforeComment(s string) *string {
 // cutValue parses the value at the start of s and returns the remaining text. A value consists of quoted parts, which may span
 // lines, followed by the rest of the line. isClosed is false if a quote is left open.
 func cutValue(s string) (value, rest string, isClosed bool) {
+	var quoted strings.Builder
 	for strings.HasPrefix(s, `'`) || strings.HasPrefix(s, `"`) {
 		part, after, ok := cutQuoted(s)
 		if !ok {
 			return "", "", false
 		}
-		value += part
+		quoted.WriteString(part)
 		s = strings.TrimLeft(after, " \t")
 	}
 
 	part, rest := cutUnquoted(s)
-	return value + part, rest, true
+	return quoted.String() + part, rest, true
 }
 
 // cutQuoted parses the quoted part at the start of s. A backslash escapes only within double quotes, and only the characters

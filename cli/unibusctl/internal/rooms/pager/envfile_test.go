@@ -83,3 +83,9 @@ func (f EnvFile) Values() map[string]string {
 	}
 	return values
 }
+
+func TestEnvFileLinesAreLimited(t *testing.T) {
+	if _, err := ParseEnvFile([]byte(strings.Repeat("a\n", maxEnvFileLines+1))); err == nil || !strings.Contains(err.Error(), "limit of 10000 lines") {
+		t.Errorf("got %v", err)
+	}
+}
