@@ -40,6 +40,8 @@ func (s *listSuite) checkAuditPaging(t *testing.T) {
 	leaver := staffName(500)
 	s.runAs(t, s.alice, "user", "revoke", leaver, "--yes")
 	revocation := "alice revoked " + leaver
+	page, c := s.openAs(t, s.alice)
+	c.visit("happened", revocation) // the outcome is stored a moment after the response
 
 	// Logins with different keys, which are neither folded nor merged, follow the revocation.
 	const logins = 450
@@ -52,14 +54,13 @@ func (s *listSuite) checkAuditPaging(t *testing.T) {
 	}
 	s.writeAudit(t, entries)
 
-	page, c := s.openAs(t, s.alice)
-	c.visit("happened", "No user was denied access in these entries.")
+	c.load("happened", "No user was denied access in these entries.")
 	c.wantCount(".ev", 100)
 	s.checkLook(t, page, "audit-first-page", 900)
 
 	// The keyboard leads from page to page, and each login appears once.
 	var seen []string
-	for !slices.Contains(seen, revocation) {
+	for {
 		seen = append(seen, strings.Split(fmt.Sprint(c.Eval(`[...document.querySelectorAll("`+shownEvents+`")].map(e => e.textContent).join("|")`)), "|")...)
 		if c.Eval(`(e => (e?.focus(), !!e))(document.querySelector("#older"))`) != true {
 			break

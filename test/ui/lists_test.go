@@ -1,6 +1,7 @@
 package ui
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"regexp"
@@ -73,10 +74,16 @@ var requestCounter = regexp.MustCompile(`(?m)^unibus_http_requests_total\{.*rout
 // countRequests returns how many requests all nodes have answered, by route.
 func (u *uiSuite) countRequests(t *testing.T) map[string]int {
 	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), consoleTimeout)
+	defer cancel()
+
 	counts := map[string]int{}
 	for _, node := range u.Nodes() {
-		metrics, err := u.Metrics(t.Context(), node, cluster.Membership)
-		noFailure(t, err)
+		var metrics string
+		noFailure(t, cluster.Poll(ctx, func(ctx context.Context) (err error) {
+			metrics, err = u.Metrics(ctx, node, cluster.Membership)
+			return err
+		}))
 		for _, match := range requestCounter.FindAllStringSubmatch(metrics, -1) {
 			n, err := strconv.ParseFloat(match[2], 64)
 			noFailure(t, err)
