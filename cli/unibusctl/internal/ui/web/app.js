@@ -217,6 +217,7 @@ function go() {
 }
 const narrow = matchMedia("(max-width: 760px)");
 narrow.onchange = () => fires.fold(narrow.matches && place().join("") !== "rooms");
+matchMedia("(max-width: 900px)").onchange = () => { if (top.me && !over) frame(); }; // a page has a shorter name there
 addEventListener("hashchange", () => link.test(location.hash) ? location.reload() : go());
 $(".skip").onclick = e => { e.preventDefault(); $("#main").focus(); };
 
