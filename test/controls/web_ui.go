@@ -13,6 +13,11 @@ var webUIControls = []Control{
 		[]Test{{Dir: "cli/unibusctl/internal/streamclient", Name: "TestInboxFollowsGrant"}},
 	},
 	{
+		"revision-marks", "any user can work out how many logins and audit entries the cluster has",
+		[]Edit{{"services/membership/internal/api/revisions.go", "c.key = rand.Text()", `c.key = ""`}},
+		[]Test{{Dir: "services/membership/internal/api", Name: "TestMarksConcealCounters", WantMessage: "by trying its values"}},
+	},
+	{
 		"page-request-key", "the next listener on the port of the web UI can decrypt what was typed",
 		[]Edit{{"cli/unibusctl/internal/ui/auth.go", "a.requestKey = a.randomBytes(secretSize)", "a.requestKey = make([]byte, secretSize)"}},
 		[]Test{{Dir: "cli/unibusctl/internal/ui", Name: "TestEncryptedRequests", WantMessage: "the next run"}},

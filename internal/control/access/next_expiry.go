@@ -7,14 +7,23 @@ import (
 )
 
 // NextExpiry returns the first time after s.Now at which something in the records expires, or the zero time if nothing
-// will. Until then, the same records give the same lists. It visits every user.
+// will. Until then, the same records give the same lists.
 func NextExpiry(s State) time.Time {
 	next := earliestExpiry{after: s.Now}
-	s.table.usersByHandle.Scan(func(_ string, e *entry) bool {
+	for e := range s.table.usersByTrait.all(string(hasExpiry)) {
 		next.addAccess(e.user)
+	}
+	for _, trait := range []Trait{hasRequests, InvolvesOwners} {
+		for e := range s.table.usersByTrait.all(string(trait)) {
+			next.addOthers(e.user)
+		}
+	}
+	for e := range withPrefix(s.table.hooks, "") {
 		next.addOthers(e.user)
-		return true
-	})
+	}
+	for invite := range ReusableInvites(s) {
+		next.add(&invite.ExpiresAt)
+	}
 	s.table.temporaryByExpiry.Scan(func(_ string, e *entry) bool {
 		expiry := e.member.fields.ExpiresAt
 		next.add(expiry)

@@ -65,6 +65,7 @@ type api struct {
 
 	connectionPages connectionPages
 	accessMarker    accessMarker
+	marks           markConcealer
 
 	changeTimeout time.Duration // time limit for a change: one lease duration plus ProofMargin
 

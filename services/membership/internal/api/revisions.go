@@ -2,7 +2,10 @@ package api
 
 import (
 	"context"
+	"crypto/hmac"
 	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
 	"net/http"
 	"strconv"
 	"sync"
@@ -41,17 +44,36 @@ func (m *accessMarker) markOf(state access.State) string {
 	return m.mark
 }
 
+// markConcealer turns counters into marks that show only whether they have changed. Any user may read the marks, and the
+// counters would tell them how many logins and denials other accounts have. The zero value is ready to use, and it is safe
+// for concurrent use.
+type markConcealer struct {
+	once sync.Once
+	key  string
+}
+
+// conceal returns the mark for a counter, or "" if the counter is unknown.
+func (c *markConcealer) conceal(counter string) string {
+	if counter == "" {
+		return ""
+	}
+	c.once.Do(func() { c.key = rand.Text() })
+	mac := hmac.New(sha256.New, []byte(c.key))
+	mac.Write([]byte(counter))
+	return hex.EncodeToString(mac.Sum(nil)[:16])
+}
+
 type revisionsAnswer struct {
 	Revisions bus.Revisions `json:"revisions"`
 }
 
 func (a *api) getRevisions(ctx context.Context, c *caller, _ *emptyRequest) (revisionsAnswer, error) {
-	revisions := bus.Revisions{Access: a.accessMarker.markOf(c.state), Connections: a.presence.Revision()}
+	revisions := bus.Revisions{Access: a.accessMarker.markOf(c.state), Connections: a.marks.conceal(a.presence.Revision())}
 
 	ctx, cancel := context.WithTimeout(ctx, auditRevisionTimeout)
 	defer cancel()
 	if last, err := audit.LastSequence(ctx, c.admin.Conn); err == nil { // otherwise the empty mark says that it is unknown
-		revisions.Audit = strconv.FormatUint(last, 10)
+		revisions.Audit = a.marks.conceal(strconv.FormatUint(last, 10))
 	}
 	return revisionsAnswer{revisions}, nil
 }
@@ -63,7 +85,10 @@ func revisionOperations() []operation {
 			ID: "showRevisions", Method: http.MethodGet, Path: "/v1/revisions", Tag: "users", Summary: "Check whether lists have changed",
 			Detail: "Returns a mark for each kind of data. Read the marks before a list, poll them, and read the list again when " +
 				"they differ. A mark may also change for other reasons, such as when another node responds.",
-			Response: revisionsAnswer{bus.Revisions{Access: "K5ZQ2M7XW4TB6RJD3NVYHC2AFE", Audit: "4711", Connections: "P3GXL6WQ2ZC7MNRT5BKDYV4HJA.0.96"}},
+			Response: revisionsAnswer{bus.Revisions{
+				Access: "K5ZQ2M7XW4TB6RJD3NVYHC2AFE", Audit: "9f2c41d07be35a86c1e4f7b2083d6a95",
+				Connections: "5b0e7a3c92f1d648e0a7c53b1f8d2946",
+			}},
 		}, meShow, (*api).getRevisions),
 	}
 }
