@@ -54,3 +54,8 @@ func IsEverOwner(periods []bus.AccessPeriod) bool {
 
 // OwnDemotion is the warning for an admin who is about to give up that role.
 const OwnDemotion = "you are giving up your own admin role, and only another admin can give it back"
+
+// DescribeRoleExpiry returns the warning for an admin who gives a user an expiry, and may think that only their role ends then.
+func DescribeRoleExpiry(user string) string {
+	return "at the expiry, " + user + " loses all access, not just this role. Their login tokens then end permanently"
+}

@@ -48,6 +48,9 @@ type Deadline struct {
 	at       time.Time     // zero: never
 }
 
+// IsNever reports whether the deadline stands for no expiry.
+func (d *Deadline) IsNever() bool { return d.duration == 0 && d.at.IsZero() }
+
 // ParseDeadline parses s as a duration from now or as an absolute time. It rejects the zero time.
 func (a *App) ParseDeadline(s string) (Deadline, error) {
 	d := Deadline{text: s}
