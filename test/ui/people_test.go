@@ -91,14 +91,13 @@ func (s *peopleSuite) canPublish(t *testing.T, secret string) bool {
 }
 
 func (s *peopleSuite) checkSuspendingService(t *testing.T) {
-	token := strings.TrimSpace(s.runAs(t, s.alice, "token", "create", "seed", "--account", "shop", "--subscribe-only", "--name", markup))
+	token := strings.TrimSpace(s.runAs(t, s.alice, "token", "create", "seed", "--account", "shop", "--subscribe-only", "--name", "first"))
 	id, _ := bus.LoginTokenID(token)
 	c := inFront(t, s.admin)
 	c.visit("people/seed", "seed is not connected.")
 	c.click("#suspend")
 	s.wantWarningInView(c, "this permanently ends 1 login token.")
 	c.see("Ends permanently: login token " + id)
-	c.wantMarkupAsText("dialog p")
 	s.checkLook(t, s.admin, "suspend-dialog", 700)
 	c.cancelDialog()
 	if !s.canLogIn(token) {
@@ -152,7 +151,7 @@ func (s *peopleSuite) checkDemotingAdmin(t *testing.T) {
 
 func (s *peopleSuite) checkLeaversSecrets(t *testing.T) {
 	leaver := s.RegisterViaAPI(t, "lena", bus.Admin)
-	token := strings.TrimSpace(s.runAs(t, leaver, "token", "create", "billing", "--account", "shop", "--subscribe-only", "--name", markup))
+	token := strings.TrimSpace(s.runAs(t, leaver, "token", "create", "billing", "--account", "shop", "--subscribe-only", "--name", "first"))
 	id, _ := bus.LoginTokenID(token)
 	hooks := map[bus.HookName]bus.HookCreated{}
 	for _, name := range []bus.HookName{"backup", "deploy", "nightly"} {
@@ -171,9 +170,15 @@ func (s *peopleSuite) checkLeaversSecrets(t *testing.T) {
 	c.click("#back")
 	c.see(", by alice")
 	c.click("#secrets summary")
-	c.wantMarkupAsText("#secrets summary")
 	c.wantTexts("#secrets a", "Open the page of billing")
 	s.checkLook(t, s.admin, "leaver", 1300)
+
+	s.connectWithToken(t, s.NATSURL(1), token, nats.Name(markup))
+	c.click("#end-secrets")
+	s.wantWarningInView(c, "this permanently ends 4 secrets, and closes 1 open connection.")
+	c.wantMarkupAsText("dialog li")
+	s.checkLook(t, s.admin, "end-secrets", 700)
+	c.cancelDialog()
 
 	s.replaceLeaversHook(t, c, hooks["backup"])
 	c.wantCount("#secrets details[open]", 1)
@@ -197,8 +202,7 @@ func (s *peopleSuite) checkLeaversSecrets(t *testing.T) {
 	}
 
 	c.click("#end-secrets")
-	s.wantWarningInView(c, "this permanently ends 1 secret.")
-	s.checkLook(t, s.admin, "end-secrets", 700)
+	c.see("this permanently ends 1 secret.")
 	c.confirm()
 	c.wantTexts("h1", "lena is revoked, and can't log in.")
 
@@ -250,7 +254,7 @@ func (s *peopleSuite) checkHookPage(t *testing.T) {
 	c.wantTexts("#acts button", "Revoke")
 	s.checkLook(t, s.admin, "hook", 600)
 	c.click("#revoke")
-	c.wantTexts("dialog h2", "Revoke hook grafana of room alerts permanently?")
+	c.wantTexts("dialog[open] h2", "Revoke hook grafana of room alerts permanently?")
 	c.see("All its secrets stop working immediately.")
 	wantNoInternalName()
 	s.checkLook(t, s.admin, "hook-revoke", 600)
@@ -310,15 +314,16 @@ func (s *peopleSuite) checkExpiringGrant(t *testing.T) {
 	c := inFront(t, s.admin)
 	c.visit("people/bob", "No grant for an application account.")
 
+	s.runAs(t, s.alice, "account", "grant", "shop", "bob", "--subscribe-only")
+	s.runAs(t, s.bob, "token", "create", "--account", "shop")
 	api, now := s.SDK(t, s.alice), time.Now()
 	for _, change := range []bus.GrantChange{
-		{Rights: &bus.AccountRights{Mode: bus.AccountSubscribeOnly}, Expires: true, ExpiresAt: new(now.Add(50 * time.Second))},
-		{Rights: &bus.AccountRights{Mode: bus.AccountFull}, Expires: true, ExpiresAt: new(now.Add(25 * time.Second)), Temporary: true},
+		{Expires: true, ExpiresAt: new(now.Add(40 * time.Second))},
+		{Rights: &bus.AccountRights{Mode: bus.AccountFull}, Expires: true, ExpiresAt: new(now.Add(20 * time.Second)), Temporary: true},
 	} {
 		_, err := api.GrantAccount(t.Context(), "shop", "bob", change)
 		noFailure(t, err)
 	}
-	s.runAs(t, s.bob, "token", "create", "--account", "shop")
 
 	c.wantCount("#grants .later", 1)
 	c.wantCount("#grants .later", 0)
@@ -391,6 +396,7 @@ func (s *peopleSuite) checkPrompts(t *testing.T) {
 	for _, line := range []string{"user suspend ivy", "user set ivy --role member"} {
 		s.wantAtTerminal(t, s.alice, line, "n", 1, "Ends permanently: their invite "+invite.ID)
 	}
+	s.wantAtTerminal(t, s.alice, "user set bob --role admin --expires 8h", "n", 1, "bob loses all access, not just this role")
 	s.wantAtTerminal(t, ivy, "user set ivy --role auditor", "n", 1, "you are giving up your own admin role")
 	s.wantAtTerminal(t, s.alice, "invite withdraw "+invite.ID, "n", 1, "up to 5 hosts named app-*", "no new or rebuilt host can join")
 

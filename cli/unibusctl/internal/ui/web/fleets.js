@@ -3,8 +3,8 @@ import { choice, cmd, field, when } from "./dom.js";
 import { act } from "./call.js";
 import { accountFields } from "./invite.js";
 import { withdrawButton } from "./open_invites.js";
-import { age, ask, button, count, el, foreign, headline, layOut, plural, reveal, rowLink, showList, silentNodes, soft, unavailable, userTabs, valueOf } from "./parts.js";
-import { showRights } from "./rights.js";
+import { age, ask, button, count, el, headline, layOut, plural, reveal, rowLink, showList, silentNodes, soft, unavailable, userTabs, valueOf } from "./parts.js";
+import { remark, showRights } from "./rights.js";
 import { byAge, byTime } from "./sorting.js";
 import { describeTopics, readTopics, topicFields } from "./topics.js";
 
@@ -52,13 +52,19 @@ export function heard(update, top) {
   });
 }
 
+/** Shows a state such as "invalidated: REASON" as a label, with any reason below it. @param {Invite} invite */
+function stateOf({ state }) {
+  const [label, ...reason] = state.split(": ");
+  return state !== "open" && [el("span", { class: "plate" }, label), reason.length > 0 && remark(reason.join(": "))];
+}
+
 /** @param {Invite[]} invites @param {Host[]} hosts @param {Top} top */
 function showInvites(invites, hosts, top) {
   /** @param {Invite} invite */
   const hostsOf = invite => hosts.filter(h => h.invite === invite.id);
   /** @type {Column<Invite>[]} */
   const columns = [
-    { title: "Handles", sort: i => i.reusable.handles, cell: i => [el("code", {}, i.reusable.handles), " ", i.state !== "open" && el("span", { class: "plate" }, foreign(i.state))] },
+    { title: "Handles", sort: i => i.reusable.handles, cell: i => [el("code", {}, i.reusable.handles), " ", stateOf(i)] },
     { title: "Access", class: "wide", cell: i => [
       i.rooms.map(r => el("div", {}, r.room, " ", soft(r.role + (r.topics ? ", " + describeTopics(r.topics) : "")))),
       i.grants?.map(g => el("div", {}, "account " + g.app_account, " ", showRights(g.rights)))] },

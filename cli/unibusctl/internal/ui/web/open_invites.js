@@ -8,7 +8,8 @@ import { remark, showRights } from "./rights.js";
 /** @import {Rights} from "./rights.js" */
 /**
  * @typedef {{id: string, state: string, handle?: string, role: string, rooms: {room: string}[], uses?: number, expires_at: string,
- *   reusable?: {handles: string, max_uses: number}, grants: {app_account: string, rights: Rights}[] | null, access_seconds?: number,
+ *   reusable?: {handles: string, max_uses: number, expire_absent_seconds?: number},
+ *   grants: {app_account: string, rights: Rights}[] | null, access_seconds?: number,
  *   access_until?: string, creator?: string, taken_over_from?: string, withdrawal: string}} OpenInvite see inviteRow in fleets.go
  */
 
@@ -22,9 +23,11 @@ export const withdrawButton = ({ id, withdrawal }, name) => dangerButton("withdr
 const inviteeOf = invite => invite.reusable?.handles ?? (invite.handle || "any name");
 
 /** @param {OpenInvite} invite */
-function describeAccessEnd({ access_seconds: seconds, access_until: end }) {
+function describeAccessEnd({ access_seconds: seconds, access_until: end, reusable }) {
   if (seconds) return `Their access expires ${lasts(1000 * seconds)} after they join.`;
-  return end ? `Their access expires ${when(end)}.` : "Their access has no expiry.";
+  if (end) return `Their access expires ${when(end)}.`;
+  const absence = reusable?.expire_absent_seconds;
+  return absence ? `A host's access expires when it has been offline for ${lasts(1000 * absence)}.` : "Their access has no expiry.";
 }
 
 /** @param {OpenInvite} invite */

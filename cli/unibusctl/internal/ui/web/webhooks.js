@@ -1,10 +1,14 @@
 // Replacing or ending the secret of a webhook or read token.
-import { cmd, doubt, when } from "./dom.js";
+import { cmd, when } from "./dom.js";
 import { act } from "./call.js";
 import { change } from "./consequences.js";
 import { ask, el, reveal } from "./parts.js";
+import { remark } from "./rights.js";
 
-/** @typedef {{room: string, name: string, nkey: string, reads?: boolean, seen_only_old?: boolean, secrets: {until: string | null}[] | null}} Hook */
+/**
+ * @typedef {{room: string, name: string, nkey: string, reads?: boolean, stopped?: boolean, seen_only_old?: boolean,
+ *   secrets: {until: string | null}[] | null}} Hook an expired hook has no secrets
+ */
 
 export const hookRevocation = "All its secrets stop working immediately. The application can't use the room until you create the hook again, and give it the new secret.";
 
@@ -16,6 +20,7 @@ const titleOf = hook => `${hook.reads ? "read token" : "webhook"} ${hook.name} o
 
 /** Says what a new secret does to the earlier ones. @param {Hook} hook */
 export function describeRenewal(hook) {
+  if (hook.stopped || !hook.secrets?.length) return "Its secret no longer works, so the application needs a new one.";
   const end = previousSecretEnd(hook);
   return "If you make a new secret, the current one works for up to an hour, so update the application before then." +
     (end ? ` That doesn't shorten the life of the secret before it, which expires ${when(end)}.` : "");
@@ -25,14 +30,15 @@ export function describeRenewal(hook) {
  * Shows a hook's new secret in place of the form that has made it.
  * @param {HTMLFormElement} form
  * @param {HTMLElement} out
- * @param {{url: string, curl: string, hook: Hook, change: object}} made
+ * @param {{url: string, curl: string, hook: Hook, change: {verified: boolean}}} made
  */
 export function revealHookSecret(form, out, { url, curl, hook, change: done }) {
   const end = previousSecretEnd(hook);
   return reveal(form, out,
     el("p", {}, `This is shown only now. Whoever has it can ${hook.reads ? "read" : "send messages to"} room ${hook.room}:`), cmd(curl),
     !hook.reads && [el("p", {}, "Use this URL only if the sender cannot set a header, because proxies may log its secret:"), cmd(url)],
-    end && el("p", {}, el("b", {}, `The previous secret expires ${when(end)}.`)), doubt(done));
+    end && el("p", {}, el("b", {}, `The previous secret expires ${when(end)}.`)),
+    !done.verified && remark("not every node has confirmed this secret, so some may reject it for now. Don't make another one, which would cut this one short.", true));
 }
 
 /** @param {Hook} hook */
