@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/record"
 	"unibus.internal/test/browser"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
@@ -155,7 +156,7 @@ func (s *peopleSuite) checkLeaversSecrets(t *testing.T) {
 	id, _ := bus.LoginTokenID(token)
 	hooks := map[bus.HookName]bus.HookCreated{}
 	for _, name := range []bus.HookName{"backup", "deploy", "nightly"} {
-		created, err := s.SDK(t, leaver).CreateHook(t.Context(), "alerts", bus.NewHook{Name: name})
+		created, err := s.SDK(t, leaver).CreateHook(t.Context(), "alerts", bus.NewHook{Name: name, Signed: name == "backup"})
 		noFailure(t, err)
 		hooks[name] = created
 	}
@@ -217,7 +218,8 @@ func (s *peopleSuite) replaceLeaversHook(t *testing.T, c console, hook bus.HookC
 	c.see("the current one works for up to an hour")
 	c.click("dialog[open] .main")
 	c.see("The previous secret expires")
-	renewed := regexp.MustCompile(`ubh_\w+`).FindString(c.text("dialog .cmd code"))
+	renewed := regexp.MustCompile(`ubh_[a-z2-7]{32}`).FindString(c.text("dialog[open]"))
+	c.see(record.HookSigningKey(renewed))
 	s.checkLook(t, s.admin, "renewed-hook", 800)
 	c.finishDialog()
 

@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/internal/control/record"
 )
 
 // invitationRequest names a room to which the user is invited.
@@ -171,6 +172,10 @@ func withHookSecret(handle handler[hookRequest, bus.HookCreated]) action {
 			return nil, err
 		}
 		url, curl := s.HookExample(hook)
-		return map[string]any{"url": url, "curl": curl, "hook": hook.Hook, "change": hook.Change}, nil
+		result := map[string]any{"url": url, "curl": curl, "hook": hook.Hook, "change": hook.Change}
+		if hook.Hook.Signed {
+			result["signing_secret"] = record.HookSigningKey(hook.Secret)
+		}
+		return result, nil
 	})
 }

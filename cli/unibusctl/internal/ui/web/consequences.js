@@ -1,5 +1,5 @@
 // What a change ends or leaves behind, in the words of the command line.
-import { cmd, doubt, sentence } from "./dom.js";
+import { cmd, doubt, sentence, when } from "./dom.js";
 import { act } from "./call.js";
 import { el, foreign, plural } from "./parts.js";
 import { pinnedWarning, pinWarnings } from "./preview.js";
@@ -20,8 +20,11 @@ export const ownersIn = notes => (notes ?? []).flatMap(note => note.owner ?? [])
 /** @param {string} owner */
 const showOwner = owner => [el("b", {}, foreign(owner)), ": "];
 
+/** The command line writes times in UTC, and the page in the reader's time zone. */
+const utcTime = /\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ/g;
+
 /** @param {Note} note */
-const textOf = note => foreign(sentence(note.say + (note.next ? ":" : "")));
+const textOf = note => foreign(sentence(note.say.replace(utcTime, at => when(at)) + (note.next ? ":" : "")));
 
 /** @param {Note} note */
 const showNote = note => [el("p", {}, note.owner ? showOwner(note.owner) : note.warning && el("b", {}, "Warning. "), textOf(note)), note.next && cmd(note.next)];

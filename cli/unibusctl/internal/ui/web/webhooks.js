@@ -30,15 +30,16 @@ export function describeRenewal(hook) {
  * Shows a hook's new secret in place of the form that has made it.
  * @param {HTMLFormElement} form
  * @param {HTMLElement} out
- * @param {{url: string, curl: string, hook: Hook, change: {verified: boolean}}} made
+ * @param {{url: string, curl: string, signing_secret?: string, hook: Hook, change: {verified: boolean}}} made
  */
-export function revealHookSecret(form, out, { url, curl, hook, change: done }) {
+export function revealHookSecret(form, out, { url, curl, signing_secret: signingSecret, hook, change: done }) {
   const end = previousSecretEnd(hook);
   return reveal(form, out,
-    el("p", {}, `This is shown only now. Whoever has it can ${hook.reads ? "read" : "send messages to"} room ${hook.room}:`), cmd(curl),
-    !hook.reads && [el("p", {}, "Use this URL only if the sender cannot set a header, because proxies may log its secret:"), cmd(url)],
     end && el("p", {}, el("b", {}, `The previous secret expires ${when(end)}.`)),
-    !done.verified && remark("not every node has confirmed this secret, so some may reject it for now. Don't make another one, which would cut this one short.", true));
+    !done.verified && remark("not every node has confirmed this secret, so some may reject it for now. Don't make another one, which would cut this one short.", true),
+    signingSecret && [el("p", {}, "A sender that signs its requests, such as GitHub, keeps its URL and needs this secret:"), cmd(signingSecret)],
+    el("p", {}, `This is shown only now. Whoever has it can ${hook.reads ? "read" : "send messages to"} room ${hook.room}:`), cmd(curl),
+    !hook.reads && [el("p", {}, "Use this URL only if the sender cannot set a header, because proxies may log its secret:"), cmd(url)]);
 }
 
 /** @param {Hook} hook */
