@@ -19,6 +19,7 @@ var deliberateBreaks = []deliberateBreak{
 		`stdout of unibusctl room requests: gone: "ops  cat  writer  Nh  TIME  outage  unibusctl room admit ops cat"`,
 	}},
 	{"Store sequence numbers in 64 bits", nil},
+	{"They ask only at a terminal, so pass `--yes`", nil},
 	{"Split a larger access file", nil},
 	{"before you appoint an account owner", nil},
 	{"`room refuse` with `room deny`", []string{"unibusctl: gone: unibusctl room refuse"}},
