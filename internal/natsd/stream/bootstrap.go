@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"strconv"
@@ -12,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/tick"
 )
 
 const (
@@ -35,11 +37,6 @@ func Bootstrap(ctx context.Context, nc *nats.Conn, timeout time.Duration, progre
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
-	var names []string
-	for _, definition := range NewestLevel.Definitions() {
-		names = append(names, definition.Name)
-	}
-
 	lastReason := ""
 	for lookupTimeout := firstLookupTimeout; ; {
 		err := bootstrapOnce(ctx, js, lookupTimeout)
@@ -51,20 +48,30 @@ func Bootstrap(ctx context.Context, nc *nats.Conn, timeout time.Duration, progre
 			lastReason = err.Error()
 			progress(lastReason)
 		}
-		if errors.Is(err, context.DeadlineExceeded) { // the server may just be slow, rather than without a leader
+		switch {
+		case !errors.Is(err, context.DeadlineExceeded):
+			_ = tick.Pause(ctx, bootstrapRetryInterval)
+		case awaitControlPlane(ctx, js): // the server may just be slow, rather than have been without a leader
 			lookupTimeout = min(2*lookupTimeout, requestTimeout)
-			AwaitElections(ctx, js, names...)
 		}
-
-		select {
-		case <-ctx.Done():
-			if lastReason == "" {
-				lastReason = err.Error()
-			}
-			return bus.E(bus.Unavailable, "buckets are not ready after %s: %s", timeout, lastReason)
-		case <-time.After(bootstrapRetryInterval):
+		if ctx.Err() != nil {
+			return bus.E(bus.Unavailable, "buckets are not ready after %s: %s", timeout, cmp.Or(lastReason, err.Error()))
 		}
 	}
+}
+
+// awaitControlPlane reports whether the elections of the control-plane streams end soon. The wait is short, so that Bootstrap
+// notices if the obstacle changes.
+func awaitControlPlane(ctx context.Context, js jetstream.JetStream) bool {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	var names []string
+	for _, definition := range NewestLevel.Definitions() {
+		names = append(names, definition.Name)
+	}
+	AwaitElections(ctx, js, names...)
+	return ctx.Err() == nil
 }
 
 // bootstrapOnce makes one attempt to create the missing control-plane streams, at the cluster's storage format level,

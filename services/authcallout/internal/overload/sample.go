@@ -98,10 +98,10 @@ func (s *sampler) take(opened arrivals, isRecovering bool) sample {
 }
 
 // isStorm reports whether test logins were fast a moment ago, and stormSize connections have since arrived on top of the
-// load at that time.
+// load at that time. The count includes other ports, so the client port must have that many connections too.
 func (s *sampler) isStorm() bool {
 	expected := int(float64(s.calmRate) * s.sinceFastLogin.elapsed.Seconds())
-	return s.sinceFastLogin.elapsed <= 2*lateAfter && s.sinceFastLogin.count >= expected+stormSize
+	return s.sinceFastLogin.elapsed <= 2*lateAfter && s.sinceFastLogin.count >= expected+stormSize && len(s.listPeers()) >= stormSize
 }
 
 // countArrivedWhileLate is called after a late test login, and counts the clients that have arrived since the previous one.

@@ -27,6 +27,7 @@ type phase struct {
 type simulatedNode struct {
 	mu              sync.Mutex
 	clients, others int
+	crowd           int // the clients that have arrived in the last sample
 	isSlow          bool
 	logins          int
 }
@@ -35,7 +36,7 @@ func (n *simulatedNode) Open(name string) (fs.File, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	var sockets []byte
-	for peer := range 200 {
+	for peer := range max(200, n.crowd) {
 		sockets = fmt.Appendf(sockets, " 0: 0100000A:109A 0900000A:%04X 01\n 1: 0100000A:2116 0800000A:%04X 01\n", n.clients+peer, n.others+peer)
 		sockets = fmt.Appendf(sockets, " 2: 0100000A:109A 0700000A:%04X 03\n", n.others+peer) // only a SYN
 	}
@@ -56,7 +57,8 @@ func (n *simulatedNode) logIn(ctx context.Context) {
 func (n *simulatedNode) advance(p phase) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.clients += p.clients / samplesPerSecond
+	n.crowd = p.clients / samplesPerSecond
+	n.clients += n.crowd
 	n.others += p.others / samplesPerSecond
 	n.isSlow = p.isSlow
 }
@@ -112,6 +114,7 @@ func TestPacingFollowsTheOverload(t *testing.T) {
 		"a slow server and a busy API":         {[]phase{{seconds: 30, clients: 5, others: 150, isSlow: true}}, []int{0}},
 		"a lasting storm":                      {[]phase{storm(200)}, []int{0, 20}},
 		"a slow server beside a very busy API": {[]phase{{seconds: 5, others: 4000}, {seconds: 5, others: 4000, isSlow: true}}, []int{0}},
+		"a slow server and a crowd at the API": {[]phase{{seconds: 1, others: 4000, isSlow: true}}, []int{0}},
 		"a sudden crowd that the node takes":   {[]phase{{seconds: 1, clients: 4000}, {seconds: 5}}, []int{0}},
 		"a sudden crowd that is too large":     {[]phase{{seconds: 1, clients: 4000, isSlow: true}}, []int{0, 20}},
 		"clients are still returning":          {[]phase{storm(3), busy(170)}, []int{0, 20, 90}},
