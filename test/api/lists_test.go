@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/nats-io/nats.go"
+
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -76,6 +78,8 @@ func wantRows[T any](t *testing.T, what string, rows []T, err error, want string
 			names = append(names, fmt.Sprint(row.Handle, "/", row.Account))
 		case bus.LoginTokenInfo:
 			names = append(names, fmt.Sprint(row.Handle, "/", row.Account))
+		case bus.ConnectionInfo:
+			names = append(names, fmt.Sprint(row.Handle, "/", row.Account))
 		case bus.WorkloadInfo:
 			names = append(names, fmt.Sprint(row.Handle, "/", row.Account))
 		}
@@ -93,6 +97,7 @@ func TestAccountLists(t *testing.T) {
 	t.Run("viewer", w.testViewerSeesTheAccount)
 	t.Run("outsider", w.testOutsiderSeesNobodyElse)
 	t.Run("revision", w.testAccessRevision)
+	t.Run("connections", w.testConnectionsByAccount)
 	t.Run("bad filters", func(t *testing.T) {
 		nkey := w.viewer.Key().NKey()
 		for _, query := range []string{"keys=viewer", "keys=" + nkey + "&prefix=v", "keys=" + strings.Repeat(nkey+",", 100) + nkey, "prefix="} {
@@ -192,6 +197,30 @@ func (w *listWorld) testOutsiderSeesNobodyElse(t *testing.T) {
 	if err != nil || len(list.Accounts) != 1 || list.Accounts[0].Users != 1 || list.Accounts[0].AllUsers {
 		t.Errorf("a user with limited access can count the others: %+v, %v", list, err)
 	}
+}
+
+// The servers are asked only about the accounts in question. The lists must still have the viewer's own connections to the
+// rooms, and those of suspended users, which wait in another NATS account.
+func (w *listWorld) testConnectionsByAccount(t *testing.T) {
+	waiting, banker := w.AddUser("waiting"), w.AddUser("banker")
+	w.MustRun(t, "account", "grant", "shop", "waiting")
+	w.MustRun(t, "account", "grant", "bank", "banker")
+	w.MustRun(t, "user", "suspend", "waiting", "--yes")
+	for p, account := range map[*team.Person]bus.AppAccount{w.viewer: "shop", waiting: "shop", banker: "bank"} {
+		_, err := w.Dial(2, team.KeyOfPerson(p), nats.Token(account.NATSAccount()))
+		team.NoError(t, err)
+	}
+	w.ConnectNATS(t, 3, w.viewer)
+
+	list, err := w.SDK(t, w.viewer).Connections(t.Context(), bus.ConnectionQuery{})
+	wantRows(t, "a viewer's list", list.Connections, err, "viewer/ viewer/shop waiting/shop")
+	list, err = w.SDK(t, w.Admin).Connections(t.Context(), bus.ConnectionQuery{Account: "shop"})
+	wantRows(t, "an account's list", list.Connections, err, "viewer/shop waiting/shop")
+	if list.Servers != "3/3" {
+		t.Errorf("%s servers have answered", list.Servers)
+	}
+	list, err = w.SDK(t, w.Admin).Connections(t.Context(), bus.ConnectionQuery{Account: "shop", Server: "n1"})
+	wantRows(t, "an account's list on another node", list.Connections, err, "")
 }
 
 func (w *listWorld) testAccessRevision(t *testing.T) {
