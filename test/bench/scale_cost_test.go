@@ -68,7 +68,7 @@ func (a *attempt) timed(ctx context.Context, do func() error) error {
 	var requestsBefore map[string]int
 	if isCounted {
 		var err error
-		if requestsBefore, err = countRequests(ctx, a.processes()); err != nil {
+		if requestsBefore, err = a.countRequests(ctx); err != nil {
 			return err
 		}
 	}
@@ -85,13 +85,15 @@ func (a *attempt) timed(ctx context.Context, do func() error) error {
 		return nil
 	}
 
-	requests, err := countRequests(ctx, a.processes())
+	requests, err := a.countRequests(ctx)
 	if err != nil {
 		return err
 	}
 	a.cost.requests = map[string]int{}
 	for route, count := range requests {
-		a.cost.requests[route] = max(0, count-requestsBefore[route]) // a restart resets the counters
+		if count > requestsBefore[route] {
+			a.cost.requests[route] = count - requestsBefore[route]
+		}
 	}
 	return a.checkRoutesUsed()
 }
@@ -140,11 +142,11 @@ func cpuByProcess(p clusterProcesses) map[int]float64 {
 var requestCounter = regexp.MustCompile(`(?m)^unibus_http_requests_total\{.*method="(\w+)",route="(/v1/[^"]*)"\} (\S+)$`)
 
 // countRequests returns how many API requests the nodes have served, by route, such as "GET /v1/users".
-func countRequests(ctx context.Context, p clusterProcesses) (map[string]int, error) {
+func (a *attempt) countRequests(ctx context.Context) (map[string]int, error) {
 	counts := map[string]int{}
-	for _, url := range p.adminURLs {
+	for _, url := range a.processes().adminURLs {
 		_, metrics, err := cluster.Get(ctx, url+"/metrics")
-		if err != nil {
+		if err != nil && !a.has("local") { // some rows stop the local cluster's services
 			return nil, fmt.Errorf("count the requests: %w", err)
 		}
 		for _, match := range requestCounter.FindAllStringSubmatch(metrics, -1) {

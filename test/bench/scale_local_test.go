@@ -30,7 +30,7 @@ func (w *scaleWorld) localCommand(ctx context.Context, args ...string) *exec.Cmd
 	return cmd
 }
 
-// localProcesses returns the processes of the local cluster. There are none unless it is running.
+// localProcesses returns the processes of the local cluster. They may have ended.
 func (w *scaleWorld) localProcesses() (p clusterProcesses) {
 	var description cluster.LocalDescription
 	text, _ := os.ReadFile(filepath.Join(w.localDir(), "cluster.json"))
@@ -38,9 +38,7 @@ func (w *scaleWorld) localProcesses() (p clusterProcesses) {
 
 	for _, node := range description.Nodes {
 		p.pids = slices.AppendSeq(p.pids, maps.Values(node.PIDs))
-		if pid := node.PIDs[string(cluster.Membership)]; len(cpuByProcess(clusterProcesses{pids: []int{pid}})) > 0 {
-			p.adminURLs = append(p.adminURLs, node.AdminURL)
-		}
+		p.adminURLs = append(p.adminURLs, node.AdminURL)
 	}
 	return p
 }

@@ -118,6 +118,9 @@ func measureRow(row scaleRow, rounds int, worlds []*scaleWorld) (costs []cost) {
 func (r *scaleRun) report(row scaleRow, size clusterSize, costs []cost) {
 	ours, label := costs[0], fmt.Sprintf("%s (%s)", row.label, size)
 	text := ours.String()
+	if row.words[0] == "idle" {
+		text += fmt.Sprint("; by route: ", ours.requests)
+	}
 	var aims []string
 	addAim := func(isMet bool, format string, limit int) {
 		aims = append(aims, fmt.Sprintf(format, limit)+map[bool]string{true: ": met", false: ": MISSED"}[isMet])

@@ -111,7 +111,8 @@ func newScaleWorld(t testing.TB, bin string, size clusterSize) *scaleWorld {
 
 	issuerKey := team.NewPerson(t, "issuer").Key()
 	w.variables = map[string]string{
-		"api": w.APIURL(1), "metrics": w.AdminURL(1, cluster.Membership) + "/metrics", "dir": w.dir, "cluster": w.Dir, "local": w.localDir(),
+		"api": w.APIURL(1), "metrics": w.AdminURL(1, cluster.Membership) + "/metrics", "ca": w.CA(),
+		"dir": w.dir, "cluster": w.Dir, "local": w.localDir(),
 		"signer": team.PublicKey(t, w.Seed("ops")), "token": users[0].LoginTokens()[0].ID, "tokenStart": users[0].LoginTokens()[0].ID[:3],
 		"userKey": users[0].Key.NKey(), "issuerKey": base64.RawURLEncoding.EncodeToString(issuerKey[:]),
 	}
@@ -154,7 +155,7 @@ func (w *scaleWorld) writeFiles() {
 	}
 
 	usersByAccount := map[bus.AppAccount][]bus.Handle{}
-	access.WriteString("users:\n")
+	access.WriteString("version: 3\nusers:\n")
 	for i := range w.size.users {
 		fmt.Fprintf(&access, "  %s: {generate_key: true, machine: true}\n", seededName(i))
 		account := w.size.accountOf(i, shopUsers)
