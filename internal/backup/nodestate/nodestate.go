@@ -8,6 +8,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/json"
+	jsonv2 "encoding/json/v2"
 	"errors"
 	"fmt"
 	"io"
@@ -51,7 +52,8 @@ func Encode(state rescue.NodeState) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	err = errors.Join(json.NewEncoder(w).Encode(state), w.Close())
+	// A json.Encoder would hold the whole text in memory, which is over 100 MB for 50,000 users.
+	err = errors.Join(jsonv2.MarshalWrite(w, state, json.DefaultOptionsV1()), w.Close())
 	return file.Bytes(), err
 }
 
