@@ -247,6 +247,8 @@ func (s *roomSuite) checkAlertOfOthers(t *testing.T, owner, member console) {
 	noFailure(t, err)
 	owner.wantTexts("#said .system bdi", "Acknowledged by bob, in the name of alice")
 	owner.see("Acknowledged by alice (via bob)")
+	s.ownerPage.SetViewport(browser.Viewport{Width: 1366, Height: 650}) // where the banner shortens its texts
+	owner.Wait(consoleTimeout, `(e => e.scrollWidth <= e.clientWidth)(document.querySelector("#fires .has"))`)
 	s.checkLook(t, s.ownerPage, "rooms-acknowledged", 500)
 
 	owner.click(`[id^="group-alerts"]`)

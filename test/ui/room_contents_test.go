@@ -196,7 +196,9 @@ func (s *roomSuite) checkDiscarding(t *testing.T, owner, _ console) {
 	s.AddRoom("jobs", s.carol, bus.RoomOptions{Durable: true, Retention: bus.Retention{Jobs: true}})
 	room := s.OpenRoom(t, s.carol, "jobs")
 	startWorker(t, createQueue(t, room, "resize"), 1, func(*sdk.Job) string { return "no decoder" })
-	publishMany(t, room, "resize", "\xff\x00%d", 3)
+	for range 3 {
+		publishMany(t, room, "resize", "\xff\x00%d", 1)
+	}
 	owner.visit("queues/jobs/resize", "has 3 dead letters.")
 	owner.click(".payload summary")
 	owner.click(".payload .download")

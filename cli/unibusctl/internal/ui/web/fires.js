@@ -70,7 +70,7 @@ function row(g) {
       el("b", {}, el("bdi", {}, g.says)), " ", el("small", {}, g.n > 1 && el("b", {}, g.n + " alerts "), g.where && [el("bdi", { class: "where" }, g.where), " "],
         g.says !== g.name && [el("bdi", {}, g.name), " "], "in " + g.room)),
     el("span", { class: "since" }, el("time", { dateTime: g.since }, "since " + when(g.since)), g.links && el("span", { class: "wide" }, " ", link(g.links[0], true))),
-    el("span", { class: "has" + (g.waiting ? "" : " soft") }, has(g)),
+    el("span", { class: "has" + (g.waiting ? "" : " soft") + (has(g).includes(" (via ") ? " relayed" : "") }, has(g)),
     g.waiting > 0 && button(g, "ack", "Acknowledge"),
     failed.has(id) && trouble(failed.get(id)),
     open && el("div", { class: "more-about" }, actions(g),

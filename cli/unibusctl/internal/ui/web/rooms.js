@@ -88,6 +88,7 @@ function all(rooms) {
     el("span", { class: "row" }, el("button", { id: "accept-" + i.room, class: "btn", onclick: e => accept(e, i) }, "Accept"), el("button", { id: "decline-" + i.room, class: "btn add", onclick: () => decline(i) }, "Decline")),
     unaccepted?.room === i.room && trouble(unaccepted.fault)));
   return el("nav", { id: "list", class: "side", "aria-label": "Rooms" },
+    !here.room && el("h1", { class: "sr" }, "Rooms"),
     top.rooms.length > manyRooms && el("input", { id: "seek", type: "search", placeholder: "Find a room", "aria-label": "Find a room", autocomplete: "off", value: sought, oninput: e => { sought = e.target.value; list(); } }),
     asked.length ? [el("h2", {}, "Invitations"), el("ul", {}, asked)] : [],
     requests.requestList(),
@@ -95,6 +96,7 @@ function all(rooms) {
     !rooms.length && sought && el("p", { class: "soft" }, "No room has that name."),
     top.me && top.rooms.length > 0 && el("button", { id: "make", class: "btn add", onclick: make }, "Create a room"),
     top.me && top.rooms.length > 0 && requests.requestButton("request", "Request access"),
+    top.me && !top.rooms.length && el("div", { class: "narrow-only" }, el("button", { class: "btn add", onclick: make }, "Create a room"), requests.requestButton("request-first", "Request access")),
     top.inspects && el("button", { id: "all-rooms", class: "btn add", onclick: () => location.assign("#/directory") }, "All rooms"));
 }
 
