@@ -88,7 +88,7 @@ async function listen() {
       if (r.status === 401) return closed();
       if (!r.ok) throw r.status;
       if (!isProven(r)) return ended();
-      lost = lag = 0;
+      lost = lag = lateBeats = 0;
       opened = Date.now();
       const lines = r.body.pipeThrough(new TextDecoderStream()).getReader();
       for (let rest = ""; ;) {
@@ -120,9 +120,9 @@ async function breathe() {
 }
 
 function heard(e) {
-  if (e.is === "beat") lag = Math.max(0, Date.now() - opened - e.data);
+  if (e.is === "beat") { lag = Math.max(0, Date.now() - opened - e.data); lateBeats = lag > mostSilence ? lateBeats + 1 : 0; }
   beat();
-  if (lag > mostLag) return listen(); // a new stream begins with the current data
+  if (lateBeats > mostLateBeats) return listen(); // a new stream has the current data, and forgets a jump of the clock
   if (e.is === "end") return ended(e.fault);
   if (e.is === "rest") {
     over = true;
@@ -155,7 +155,8 @@ function heard(e) {
 
 let last = Date.now();
 let opened, lag = 0; // when the stream began, and how long its events take to get here
-const mostLag = 30000, mostSilence = 5000;
+let lateBeats = 0;   // in a row
+const mostLateBeats = 10, mostSilence = 5000;
 const still = el("div", { class: "gone", role: "alert" });
 const bar = (...what) => { still.replaceChildren(...what); document.body.prepend(still); };
 function beat() { last = Date.now() - lag; if (!over && lag <= mostSilence) still.remove(); }

@@ -52,7 +52,7 @@ const oldSecret = h => h.secrets?.[1]?.until && el("small", {}, " old secret end
 function hook(h) {
   const { room } = here;
   const what = choice("what", { renew: "make a new secret", unhook: "revoke the hook" }, "renew");
-  ask({
+  const box = ask({
     title: h ? `${h.name}, a hook of ${room}` : "Add a webhook to " + room, yes: h ? "Change" : "Add",
     text: h ? describeRenewal(h) + " If you revoke the hook, all its secrets stop working immediately and permanently." : "A webhook lets an application publish to this room over HTTP. It grants no other access.",
     fields: [h ? field("Change", what) : field("Name", el("input", { name: "name", required: true, autocomplete: "off" }))],
@@ -63,6 +63,7 @@ function hook(h) {
       if (warning) { out.replaceChildren(warning); return true; }
     },
   });
+  what.addEventListener("input", () => nameButton(box, what.value === "unhook" ? "Revoke" : "Change", what.value === "unhook"));
 }
 
 // ends asks when a role ends, in hours from now. For a role that has an end already, the
@@ -86,15 +87,30 @@ function add() {
   previewMembership(box, request);
 }
 
+// remove returns true if the dialog must stay open, because a node has not confirmed the removal.
+async function remove(room, m, out) {
+  const warning = doubt(await act("remove", { room, user: m.nkey }));
+  if (warning) out.replaceChildren(warning);
+  return !!warning;
+}
+
+// nameButton makes the button of a dialog say what the current choice does.
+function nameButton(box, label, bad) {
+  const go = box.querySelector(".main");
+  if (!go) return;
+  go.textContent = label;
+  go.classList.toggle("bad", bad);
+}
+
 function withdraw(m) {
   const { room } = here;
-  ask({ title: `Withdraw the invitation of ${m.handle}?`, text: "They can no longer accept it. If they have just done so, they are removed from the room.", yes: "Withdraw", keep: "Keep", bad: true, act: async () => { await act("remove", { room, user: m.nkey }); } });
+  ask({ title: `Withdraw the invitation of ${m.handle}?`, text: "They can no longer accept it. If they have just done so, they are removed from the room.", yes: "Withdraw", keep: "Keep", bad: true, act: (_, out) => remove(room, m, out) });
 }
 
 function member(m, may) {
   const { room, top } = here;
   const self = m.nkey === top.nkey;
-  if (self) return ask({ title: `Leave ${room}?`, text: "Only an owner or an admin can bring you back.", fields: [fixedPreview(() => removalWarnings(room, m.nkey))], yes: "Leave", keep: "Stay", bad: true, act: async () => { await act("remove", { room, user: m.nkey }); location.hash = "#/rooms"; } });
+  if (self) return ask({ title: `Leave ${room}?`, text: "Only an owner or an admin can bring you back.", fields: [fixedPreview(() => removalWarnings(room, m.nkey))], yes: "Leave", keep: "Stay", bad: true, act: async (_, out) => await remove(room, m, out) || location.assign("#/rooms") });
   const how = choice("role", { reader: "reader", writer: "writer", owner: "owner", "": "none: remove from the room" }, m.role);
   const end = m.expires_at ? when(m.expires_at) : m.by_group ? "with their group" : "";
   const request = form => {
@@ -113,11 +129,6 @@ function member(m, may) {
       if (left.length) { out.replaceChildren(...left); return true; }
     },
   });
-  how.addEventListener("input", () => {
-    const go = box.querySelector(".main");
-    if (!go) return;
-    go.textContent = how.value ? "Change" : "Remove";
-    go.classList.toggle("bad", !how.value);
-  });
+  how.addEventListener("input", () => nameButton(box, how.value ? "Change" : "Remove", !how.value));
   previewMembership(box, request);
 }

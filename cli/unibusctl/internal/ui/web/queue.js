@@ -172,7 +172,8 @@ async function retry(q, which) {
 function withAllLetters(q, confirm) {
   const address = location.hash;
   act("dead-letters", { room: q.room, queue: q.name }).then(({ count: total, through }) => {
-    if (location.hash === address && !document.querySelector("dialog[open]")) confirm(q, plural(total, "dead letter"), { all: true, through });
+    if (!total) report(q, "No dead letters are left.");
+    else if (location.hash === address && !document.querySelector("dialog[open]")) confirm(q, plural(total, "dead letter"), { all: true, through });
   }, fault => report(q, trouble(fault)));
 }
 
