@@ -21,6 +21,7 @@ var deliberateBreaks = []deliberateBreak{
 	{"Store sequence numbers in 64 bits", nil},
 	{"They ask only at a terminal, so pass `--yes`", nil},
 	{"Split a larger access file", nil},
+	{"is now that of the file's content", nil},
 	{"before you appoint an account owner", nil},
 	{"`room refuse` with `room deny`", []string{"unibusctl: gone: unibusctl room refuse"}},
 	{"`room hide` with `room delete-message`", []string{"unibusctl: gone: unibusctl room hide"}},

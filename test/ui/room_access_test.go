@@ -92,6 +92,7 @@ func (s *roomSuite) checkInvitations(t *testing.T, owner, member console) {
 
 	invite()
 	member.wantCount("#accept-guests", 1)
+	owner.wantTexts("#waiting", "1 invited")
 	s.checkLook(t, s.ownerPage, "rooms-invited", 500)
 	member.Eval(`(send => { window.fetch = (to, how) => to === "/do/accept" ? (window.fetch = send, Promise.reject(Error())) : send(to, how); })(fetch)`)
 	member.click("#accept-guests")
@@ -130,6 +131,8 @@ func (s *roomSuite) checkAccessRequests(t *testing.T, owner, member console) {
 	owner.wantTexts("#nav .to-answer", "1?")
 	owner.visit("rooms", "writer for 2h")
 	owner.wantMarkupAsText("#requests")
+	owner.visit("rooms/dev", "The current value")
+	owner.wantTexts("#waiting", "1 access request")
 	s.checkLook(t, s.ownerPage, "rooms-requests", 500)
 	owner.click("#deny-dev-bob")
 	owner.confirm()

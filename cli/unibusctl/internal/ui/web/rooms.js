@@ -37,7 +37,7 @@ export function show(main, at, head) {
 
 export function heard(e, head) {
   if (e.is === "top") { here.top = head; return list(); }
-  if (e.is === "requests") return list();
+  if (e.is === "requests") { list(); return title(); }
   if (!here.room) return;
   if (e.is === "room") {
     here.about = e.data;
@@ -160,11 +160,15 @@ function talk() {
 function title() {
   const { room, about } = here;
   if (!room) return;
+  const asking = requests.pending.list.filter(r => r.room === room).length, invited = about?.invited.length;
   const shifts = about?.members.filter(m => m.expires_at && !m.machine).map(m => `${m.handle} is a member until ${when(m.expires_at)}`) ?? [];
   put(el("header", { id: "title" }, el("a", { class: "back", href: "#/rooms", "aria-label": "All rooms", onclick: back }, "‹ Rooms"),
     el("h1", {}, room, (about ?? here.grant)?.encrypted && [" ", lock()]), el("span", { class: "soft about" }, el("bdi", {}, about?.description || (about?.encrypted ? "Only its members can read this. The servers cannot." : about && !about.durable ? "Stores nothing: you get the messages that are sent while you are here." : shifts.join(", ")))),
     here.grant && !here.grant.state && el("a", { id: "view", href: `#/rooms/${room}${drawn ? "" : "/topics"}` }, drawn ? "Chat" : "Topics"),
-    here.grant && bell(here.grant), (about || here.grant) && el("button", { id: "who", class: "btn add more", onclick: () => $("#main").toggleAttribute("data-about") }, about ? about.members.length + (about.members.length === 1 ? " member" : " members") : "Members")));
+    here.grant && bell(here.grant), (about || here.grant) && el("button", { id: "who", class: "btn add more", onclick: () => $("#main").toggleAttribute("data-about") }, about ? about.members.length + (about.members.length === 1 ? " member" : " members") : "Members"),
+    (asking > 0 || invited > 0) && el("p", { id: "waiting", class: "soft" }, // a narrow screen hides both lists
+      asking > 0 && el("a", { href: "#/rooms" }, asking + (asking === 1 ? " access request" : " access requests")),
+      invited > 0 && el("button", { class: "link", onclick: () => $("#main").toggleAttribute("data-about") }, invited + " invited"))));
 }
 // On a narrow screen the list of rooms is a view of its own.
 function back(e) { if (matchMedia("(min-width: 761px)").matches) e.preventDefault(); }
