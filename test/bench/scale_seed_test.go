@@ -73,13 +73,13 @@ func (w *scaleWorld) seedUsers() []seededUser {
 }
 
 // seedUnevenUser makes the last of users resemble one in an old cluster. They get three more tokens that expire, and up to
-// two restricted grants. Half are people, a third are revoked, and some have created other users' tokens. Each is in two
+// two restricted grants. Half are people, a quarter are revoked, and some have created other users' tokens. Each is in two
 // rooms: one with everybody else, and one with ten users.
 func (w *scaleWorld) seedUnevenUser(put team.Put, users []seededUser) {
 	const roomSize = 10
 	i := len(users) - 1
 	u := &users[i]
-	u.Machine = i%2 == 0
+	u.Machine = i%13 < 7 // the divisors are primes, so that every account gets each kind of user
 
 	creator := u.Key.NKey()
 	if u.Machine {
@@ -89,7 +89,7 @@ func (w *scaleWorld) seedUnevenUser(put team.Put, users []seededUser) {
 	for _, account := range []bus.AppAccount{u.account, w.size.team(i), w.size.team(i + 1)} {
 		u.addLogin(account, rights, creator, new(u.CreatedAt.AddDate(0, 0, 3+i%90)))
 	}
-	if i%3 == 0 {
+	if i%7 < 2 {
 		u.Status, u.RevokedAt = bus.Revoked, &u.CreatedAt
 	}
 
@@ -136,7 +136,7 @@ func (w *scaleWorld) seedAuditLog(users []seededUser) {
 func (w *scaleWorld) seedStreams(users []seededUser) {
 	secrets := map[bus.AppAccount][]string{}
 	for _, u := range users {
-		if u.Status == bus.Active {
+		if u.Status == bus.Active && u.Machine { // a token that an admin has created works only for a machine
 			secrets[u.account] = append(secrets[u.account], u.secret)
 		}
 	}
