@@ -57,4 +57,9 @@ var migratePlanControls = []Control{
 		[]Edit{{planDirectory + "/programs.go", "case p.old.RevokedKeys[user.NKey]:", "case false:"}},
 		[]Test{{Dir: planDirectory, Name: "TestRevokedKeysAreNotKept", WantMessage: "by its key"}},
 	},
+	{
+		"moved-revoked-account", "creds files that an account has revoked all together work again after the move",
+		[]Edit{{planDirectory + "/programs.go", "case a.old.HasRevokedAll:", "case false:"}},
+		[]Test{{Dir: planDirectory, Name: "TestRevokedKeysAreNotKept", WantMessage: "perhaps"}},
+	},
 }

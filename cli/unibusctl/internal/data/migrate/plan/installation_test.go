@@ -98,7 +98,7 @@ func TestRevokedKeysAreNotKept(t *testing.T) {
 		{"by its key", key, nil, false, "that file would work again"},
 		{"with all users", "*", account, false, "that file would work again"},
 		{"with its signing key", record.RandomPublicKey().NKey(), removedSigner, false, "that file would work again"},
-		{"perhaps", "*", nil, true, "MORE RIGHTS THAN BEFORE - Account x has revoked all earlier creds files"},
+		{"perhaps", "*", nil, false, "Account x has revoked all earlier creds files"},
 	} {
 		files := map[string]string{
 			"account.jwt": sign(account, accountKey, 20, `"type":"account","limits":{"subs":-1,"conn":-1},"revocations":{"`+c.revoked+`":20}`),

@@ -89,6 +89,9 @@ func (p *planner) planLogin(a *Account, program *Program, usedKeys map[string]bo
 		switch {
 		case p.old.RevokedKeys[user.NKey]:
 			report(CannotMove, "A key that a revoked creds file has too cannot be kept: that file would work again.", "The program gets a login token.")
+		case a.old.HasRevokedAll: // that revocation doesn't say which keys it concerns
+			report(CannotMove, "Account "+a.OldName+" has revoked all earlier creds files, so its keys cannot be kept: those files would work again.",
+				"The program gets a login token.")
 		case err == nil && bus.CheckUserKey(key) == nil && !usedKeys[user.NKey]:
 			program.NKey = user.NKey
 			usedKeys[user.NKey] = true
@@ -98,13 +101,9 @@ func (p *planner) planLogin(a *Account, program *Program, usedKeys map[string]bo
 	}
 
 	if user.Login == oldconf.LoginCreds && program.NKey != "" {
-		const advice = "If somebody else may hold such a file, write generate_key: true in place of the key in access.yaml."
-		if a.old.HasRevokedAll {
-			report(MoreRights, "Account "+a.OldName+" has revoked all earlier creds files. One with a key that is kept works again.", advice)
-		} else {
-			report(Note, "unibus checks only the key of a creds file. So each earlier file with that key works too, "+
-				"even if it has expired or its signing key was removed.", advice)
-		}
+		report(Note, "unibus checks only the key of a creds file. So each earlier file with that key works too, "+
+			"even if it has expired or its signing key was removed.",
+			"If somebody else may hold such a file, write generate_key: true in place of the key in access.yaml.")
 	}
 
 	// unibus has no equivalent of the old login restrictions.
