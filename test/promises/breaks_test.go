@@ -22,6 +22,7 @@ var deliberateBreaks = []deliberateBreak{
 	{"They ask only at a terminal, so pass `--yes`", nil},
 	{"Split a larger access file", nil},
 	{"is now that of the file's content", nil},
+	{"Narrow the shared subjects, or add `--yes`", nil},
 	{"Give those applications their new login tokens", nil},
 	{"before you appoint an account owner", nil},
 	{"`room refuse` with `room deny`", []string{"unibusctl: gone: unibusctl room refuse"}},

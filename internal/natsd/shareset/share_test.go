@@ -59,12 +59,16 @@ func TestSharesAreBounded(t *testing.T) {
 	}
 }
 
-// Beside a shared service, only overlapping subjects of its exporter for a third account are an indirect share. All stay valid.
+// Beside a shared service, only overlapping subjects that its exporter or importer shares with a third account are an
+// indirect share. All stay valid.
 func TestIndirectShares(t *testing.T) {
 	service := bus.AppShare{From: "shop", To: "stats", Kind: bus.ShareService, Subject: "quotes.*.get", As: "shop.*"}
 	for row, want := range map[string]string{
 		"from=shop to=partner subjects=quotes.eu.> as=q.>": "[account partner can read the requests that account stats sends to shop " +
 			"on quotes.eu.get, because shop shares the subjects quotes.eu.> with partner]",
+		"from=stats to=partner subjects=shop.>": "[account partner can read the requests that account stats sends to shop " +
+			"on shop.*, because stats shares the subjects shop.> with partner]",
+		"from=stats to=shop subjects=shop.>":               "[]",
 		"from=shop to=partner subjects=quotes.*.new":       "[]",
 		"from=shop to=partner subjects=shop.> as=quotes.>": "[]",
 		"from=shop to=partner service=quotes.>":            "[]",
