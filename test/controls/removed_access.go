@@ -32,4 +32,9 @@ var removedAccessControls = []Control{
 		[]Edit{{"cli/unibusctl/internal/data/backup/evidence.go", " || slices.Contains(marked, s.Name())", ""}},
 		[]Test{{Dir: "test/backup", Name: "TestIgnoredStateBackupStaysIgnored", WantMessage: "--revive-tokens all: exit 1"}},
 	},
+	{
+		"rollback-metrics-secret", "a rollback makes a replaced metrics secret valid again",
+		[]Edit{{ctlDir + "/internal/ops/remote/node.sh", "^kept .*/tls/metrics-access", "^never .*/tls/metrics-access"}},
+		[]Test{{Dir: ctlDir + "/internal/ops/deploy", Name: "TestRollbackKeepsTheMetricsSecrets", WantMessage: "accepts the leaked secret"}},
+	},
 }

@@ -18,6 +18,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/health/scrape"
 )
 
 // A changed file requires a restart of the units that read it only at their
@@ -276,6 +277,32 @@ func TestDeployFromThePackage(t *testing.T) {
 	slices.Sort(want)
 	if !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)
+	}
+}
+
+func TestRollbackKeepsTheMetricsSecrets(t *testing.T) {
+	o, dir := setupThreeNodes(t)
+	node := filepath.Join(dir, "n3")
+	hashes := filepath.Join(node, "tls", scrape.AccessFile)
+	backup := filepath.Join(node, "backups", stagedBackupID)
+	writeIn(t, "current", hashes)
+	writeIn(t, "leaked", backup, "tree", hashes)
+	writeIn(t, "kept "+filepath.Join(node, "file")+"\nkept "+hashes+"\n", backup, "entries")
+
+	// The last deployment to n2 replaced nothing but the secret.
+	onlyHashes := filepath.Join(dir, "n2", "tls", scrape.AccessFile)
+	writeIn(t, "current", onlyHashes)
+	writeIn(t, "leaked", dir, "n2", "backups", stagedBackupID, "tree", onlyHashes)
+	writeIn(t, "kept "+onlyHashes+"\n", dir, "n2", "backups", stagedBackupID, "entries")
+
+	if err := Rollback(t.Context(), quietConsole(), o, "", false); err != nil {
+		t.Fatal(err)
+	}
+	assertFileContents(t, dir, "old", "new", "old")
+	for _, path := range []string{hashes, onlyHashes} {
+		if data, err := os.ReadFile(path); string(data) != "current" {
+			t.Errorf("the node accepts the %s secret (%v)", data, err)
+		}
 	}
 }
 

@@ -268,13 +268,14 @@ certificates() { [ -e "$1/renewal" ] || [ -e "$base/backups/$(cat "$1/goal" 2>/d
 # since: prints "kept" or "absent", the backup and the path of each file that was replaced
 # since the backup $to began. Later stages may have replaced more files than that one, and
 # the oldest backup of a file has it as it was. Certificates are rolled back by themselves.
+# The hashes of the metrics secrets are never put back, because a replaced secret may have leaked.
 since() {
 	for dir in "$base"/backups/*; do
 		[ "${dir##*/}" != "$to" ] || begun=yes
 		if [ -z "${begun:-}" ] || [ ! -f "$dir/entries" ]; then continue; fi
 		if certificates "$dir"; then kind=renewal; else kind=stage; fi
 		[ "${wanted:=$kind}" != "$kind" ] || sed "s|^\([a-z]*\) |\1 ${dir##*/} |" "$dir/entries"
-	done | LC_ALL=C sort -u -k 3
+	done | LC_ALL=C sort -u -k 3 | sed '\|^kept .*/tls/metrics-access\.json$|d'
 }
 
 # entries ID: prints what a rollback to that backup would do, which units run, and
