@@ -27,7 +27,7 @@ func roomMoveCommand(a *cmdutil.App) *cli.Command {
 			"the room NEW first. The members of ROOM are then added to it with the same roles, as if by `unibusctl\n" +
 			"room add`.\n\n" +
 			"The command also lists what else it doesn't copy: webhooks, pending invitations, and members whose access comes from a " +
-			"single sign-on group or from another room (`unibusctl room set --grant-to`).\n\n" +
+			"request, a single sign-on group or another room (`unibusctl room set --grant-to`).\n\n" +
 			"The old room's description is changed to point to NEW, and a notice is posted there if you have write\n" +
 			"access. The old room stays open until you archive it. If the command is interrupted, run it again.\n\n" +
 			"   unibusctl room create vault --durable --encrypted\n" +
@@ -51,6 +51,8 @@ func grantAfterMove(m bus.MemberInfo) (grant bus.MemberGrant, skipReason string)
 		return bus.MemberGrant{Role: m.Afterwards, Topics: m.Topics}, ""
 	case m.Through != "": // the role was approved automatically, for a member of that room
 		return grant, fmt.Sprintf("they have access only as a member of room %s", m.Through)
+	case m.ByRequest: // a copy would count as an on-call shift
+		return grant, "they only have temporary access that they requested"
 	}
 	return bus.MemberGrant{Role: m.Role, ExpiresAt: m.ExpiresAt, Topics: m.Topics}, ""
 }

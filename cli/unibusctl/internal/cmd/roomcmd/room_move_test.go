@@ -20,6 +20,7 @@ func TestMoveNeverWidensGrants(t *testing.T) {
 		"a reader on a shift":     {func(m *bus.MemberInfo) { m.ExpiresAt, m.Afterwards = &end, bus.Reader }, bus.MemberGrant{Role: bus.Reader}},
 		"a hook":                  {func(m *bus.MemberInfo) { m.Hook = "alerts" }, bus.MemberGrant{}},
 		"through a company group": {func(m *bus.MemberInfo) { m.ByGroup = true }, bus.MemberGrant{}},
+		"on request":              {func(m *bus.MemberInfo) { m.ExpiresAt, m.ByRequest = &end, true }, bus.MemberGrant{}},
 		"through another room":    {func(m *bus.MemberInfo) { m.Through = "oncall" }, bus.MemberGrant{}},
 	} {
 		m := bus.MemberInfo{Role: bus.Writer}
