@@ -402,7 +402,9 @@ func printRepair(a *cmdutil.App, repair backup.Repair) error {
 		// Print the advice for the stream's state, looked up in the map below. A room's stream is restored differently
 		// from the others. It also gets no test write, because subscribers would receive that.
 		writableAdvice := "takes writes; there is nothing to repair"
-		missingAdvice := "missing: --from FILE makes it from a copy; without one, --empty, and then: unibusctl --direct restore FILE --merge"
+		missingAdvice := "missing: if two nodes started with empty disks, don't recreate it, because the third may still have all the data: " +
+			"see `unibusctl help replace-a-node`. " +
+			"Otherwise, --from FILE makes it from a copy; without one, --empty, and then: unibusctl --direct restore FILE --merge"
 		if strings.HasPrefix(repair.Stream, protocol.RoomStream("")) {
 			missingAdvice = "missing: unibusctl --direct restore FILE --merge; without a backup, --empty"
 			writableAdvice = "exists; there is nothing to repair. Writes were not tested"

@@ -43,3 +43,13 @@ func TestRepairClaimsOnlyTestedWrites(t *testing.T) {
 		}
 	}
 }
+
+// Two empty nodes can outvote the one that has the data, and the users' stream is then reported as missing.
+func TestMissingStreamAdvicePutsTheSurvivorFirst(t *testing.T) {
+	a, stdout, _ := cmdtest.NewApp()
+	err := printRepair(a, backup.Repair{Stream: "users", State: rescue.StreamMissing})
+	before, _, suggestsEmpty := strings.Cut(stdout.String(), "--empty")
+	if err != nil || !suggestsEmpty || !strings.Contains(before, "unibusctl help replace-a-node") {
+		t.Errorf("printed %q and returned %v", stdout, err)
+	}
+}
