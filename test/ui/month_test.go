@@ -484,11 +484,11 @@ func (m *monthSuite) checkDrafts() string {
 func (m *monthSuite) checkRoomAudit() string {
 	m.MustAdminRequest(m.t, "POST", "/v1/rooms", dict{"room": "payroll", "owner": "carol"})
 	m.MustAdminRequest(m.t, "PUT", "/v1/rooms/payroll/members/"+m.people["dave"].Key().NKey(), dict{"role": bus.Reader})
-	m.navigate("happened", `document.body.innerText.includes("added dave to payroll")`)
+	m.navigate("happened", `document.body.innerText.includes("offered dave a role in payroll")`)
 	hers, _ := m.uiSuite.page(m.t, m.people["carol"])
 	hers.WaitForText(10*time.Second, "payroll")
 	hers.Click("#nav a[href='#/happened']")
-	hers.WaitForText(40*time.Second, "added dave to payroll")
+	hers.WaitForText(40*time.Second, "offered dave a role in payroll")
 	day := func(id string, from int) {
 		hers.Eval(fmt.Sprintf(`(e => { e.value = new Date(Date.now() + %d * 864e5).toLocaleDateString("sv"); e.dispatchEvent(new Event("change")); })(document.getElementById(%q))`, from, id))
 	}
@@ -498,7 +498,7 @@ func (m *monthSuite) checkRoomAudit() string {
 	hers.WaitForText(10*time.Second, "No events match.")
 	began := time.Now()
 	day("last-day", 0)
-	hers.WaitForText(10*time.Second, "added dave to payroll")
+	hers.WaitForText(10*time.Second, "offered dave a role in payroll")
 	took := since(began)
 	hers.Eval("history.back()")
 	hers.Wait(10*time.Second, `document.getElementById("last-day").value === new Date(Date.now() - 8 * 864e5).toLocaleDateString("sv")`)

@@ -2,7 +2,9 @@ package ui
 
 import (
 	"fmt"
+	"strings"
 	"testing"
+	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/test/browser"
@@ -203,6 +205,15 @@ func (s *roomSuite) checkDemotionAndRemoval(t *testing.T, owner, member console)
 	member.see("You are not in this room.")
 	member.wantCount("#about > *, #said article, #room-ops, #who", 0)
 	s.checkLook(t, s.memberPage, "rooms-removed", 500)
+	denials := func() int { return strings.Count(s.runAs(t, s.alice, "audit", "list", "--json"), `"room.show"`) }
+	atRemoval := denials() // a request may have been under way
+	member.load("rooms/ops", "You are not in this room.")
+	cluster.Hold(t, 2*time.Second, "no further denial", func() error {
+		if n := denials(); n > atRemoval {
+			return fmt.Errorf("the page has caused %d more", n-atRemoval)
+		}
+		return nil
+	})
 	owner.Eval(`document.querySelector("dialog[open]")?.close()`)
 
 	owner.click("#in-" + s.carol.Key().NKey())

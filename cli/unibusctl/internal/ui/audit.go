@@ -63,8 +63,6 @@ var auditPhrases = map[string][2]string{
 		"purge the archived room %r",
 	},
 	audit.RoomHide:      {"%a deleted a message in %r", "delete a message in %r"},
-	audit.MemberSet:     {"%a added %u to %r", "add %u to %r"},
-	audit.MemberRemove:  {"%a removed %u from %r", "remove %u from %r"},
 	audit.MemberAccept:  {"%u has joined %r", "join %r"},
 	audit.MemberExpire:  {"The temporary membership of %u in %r expired", "end the membership of %u in %r"},
 	audit.HookCreate:    {"%a created %u", "create a hook in %r"},
@@ -75,6 +73,14 @@ var auditPhrases = map[string][2]string{
 	audit.AccountExpire: {"A grant of %u for an application account expired", "end a grant of %u"},
 	audit.TokenCreate:   {"%a created a login token for %u", "create a login token for %u"},
 	audit.TokenRevoke:   {"%a revoked a login token of %u", "revoke a login token of %u"},
+
+	// These entries don't record whether the user was a member, or only invited.
+	audit.MemberSet:    {"%a gave or offered %u a role in %r", "give %u a role in %r"},
+	audit.MemberRemove: {"%a ended the membership or invitation of %u in %r", "remove %u from %r"},
+
+	audit.RoomImport:          {"%a imported the room %r", "import the room %r"},
+	audit.AccessRequestCreate: {"%u requested access to %r", "request access to %r"},
+	audit.AccessRequestDeny:   {"%a denied the request of %u for %r", "deny the request of %u for %r"},
 
 	audit.TokenRotate:      {"%a rotated a login token of %u", "rotate a login token of %u"},
 	audit.HookEndOldSecret: {"%a ended the old secret of %u", "end the old secret of a hook of %r"},
@@ -112,6 +118,12 @@ var auditPhrases = map[string][2]string{
 	"queue.retry":        {"%a retried dead letters in %r", "retry dead letters in %r"},
 	"queue.discard":      {"%a discarded dead letters in %r", "discard dead letters in %r"},
 	"user.consent":       {"%a changed which room invitations they accept automatically", "change which room invitations they accept automatically"},
+}
+
+// ownActionPhrases replaces the first of the auditPhrases if the actor is the user who was changed.
+var ownActionPhrases = map[string]string{
+	audit.MemberRemove:      "%u left or declined to join %r",
+	audit.AccessRequestDeny: "%u withdrew their request for %r",
 }
 
 // toAuditEvents converts audit records to events, newest first, and merges repeats that are less than mergeWindow
@@ -175,7 +187,7 @@ func fillPhrase(phrase string, names map[byte]string) (words []string) {
 	return words
 }
 
-// newAuditEvent turns an audit record into a sentence for the web UI, such as "alice added bob to ops". names maps
+// newAuditEvent turns an audit record into a sentence for the web UI, such as "alice suspended bob". names maps
 // nkeys to usernames. It returns false if the record shouldn't be shown.
 //
 // The main fields of the event are:
@@ -233,8 +245,8 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		e.Detail = cmp.Or(strings.ReplaceAll(string(r.Code), "_", " "), e.Detail)
 	// A change that succeeded.
 	default:
-		if r.Action == audit.MemberRemove && r.Actor == r.User {
-			successPhrase = "%u left %r"
+		if r.Actor == r.User {
+			successPhrase = cmp.Or(ownActionPhrases[r.Action], successPhrase)
 		}
 		setPhrase(successPhrase)
 		e.Detail = changeDetail(r, e.Detail)
@@ -250,6 +262,10 @@ func phrasesOf(r bus.AuditRecord) (success, failure string) {
 	}
 
 	action := strings.ReplaceAll(r.Action, "%", "")
+	verb := strings.TrimPrefix(action, "consumer.")
+	if r.Room != "" && slices.Contains([]string{"create", "update", "move", "delete"}, verb) {
+		return "%a " + verb + "d a consumer in %r", verb + " a consumer in %r"
+	}
 	if r.Room != "" {
 		return "%a: " + action, "see %r" // "alice could not see ops"
 	}

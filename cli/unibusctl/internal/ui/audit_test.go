@@ -52,7 +52,7 @@ func TestAuditRecordsBecomeEvents(t *testing.T) {
 		{"n2 failed", "nothing is heard of it", "", 1},
 		{"Somebody with an unknown key was denied access", "", "", 2},
 		{"ci was denied access.", "the user has expired", "unibusctl user set ci --expires 90d", 84},
-		{"alice added ci to ops", "as writer", "", 1},
+		{"alice gave or offered ci a role in ops", "as writer", "", 1},
 	}
 	if len(events) != len(want) {
 		t.Fatalf("%d events: %+v", len(events), events)

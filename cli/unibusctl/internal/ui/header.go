@@ -150,6 +150,9 @@ type ownerAppointment struct {
 // loadRoomPage returns a room's members, files and webhooks. For an encrypted room, it adds the status of the room's
 // key.
 func (s *server) loadRoomPage(ctx context.Context, id bus.RoomID) (any, error) {
+	if err := s.checkMaySeeRoom(ctx, id); err != nil {
+		return nil, err
+	}
 	detail, err := s.API.Room(ctx, id)
 	if err != nil {
 		return nil, err
@@ -195,6 +198,26 @@ func (s *server) loadRoomPage(ctx context.Context, id bus.RoomID) (any, error) {
 		s.addKeyStatus(ctx, id, &page)
 	}
 	return page, nil
+}
+
+// checkMaySeeRoom returns a bus.NotFound error if the API would hide a room from the user. It doesn't ask about the room,
+// because the audit log would record a denial at each poll.
+func (s *server) checkMaySeeRoom(ctx context.Context, id bus.RoomID) error {
+	maySee := func() bool {
+		_, isMember := s.manager.grantOf(id)
+		return isMember || s.manager.isAdminOrAuditor()
+	}
+	if maySee() {
+		return nil
+	}
+
+	if _, err := s.manager.refreshMe(ctx); err != nil { // the user may just have joined
+		return err
+	}
+	if !maySee() {
+		return bus.E(bus.NotFound, "you are not a member of room %s", id)
+	}
+	return nil
 }
 
 // loadInvited returns the users who have yet to accept their invitation to a room.
