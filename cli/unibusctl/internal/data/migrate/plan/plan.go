@@ -128,13 +128,14 @@ type planner struct {
 	old          *oldconf.Installation
 	opts         Options
 	usedNames    map[string]bool   // the keys of opts.Names that matched an account or user
+	widened      map[string]string // see widen
 	findingIndex map[[2]string]int // the index of each finding, by What and Instead
 }
 
 // Make plans the migration of an existing NATS installation to unibus. It fails if the options are invalid or the
 // installation can't be migrated at all. Lesser problems are reported as findings in the plan.
 func Make(old *oldconf.Installation, o Options) (*Plan, error) {
-	p := &planner{old: old, opts: o, usedNames: map[string]bool{}, findingIndex: map[[2]string]int{}}
+	p := &planner{old: old, opts: o, usedNames: map[string]bool{}, widened: map[string]string{}, findingIndex: map[[2]string]int{}}
 
 	// Use empty slices, so that the JSON output has [] instead of null.
 	p.Plan = Plan{Programs: []*Program{}, Shares: []bus.AppShare{}, ServerSettings: []ServerSetting{}, Findings: []Finding{}, Replaced: []string{}}

@@ -41,6 +41,9 @@ func (p *planner) planPrograms() error {
 			p.planLogin(accounts[i], program, usedKeys)
 			accounts[i].programs = append(accounts[i].programs, program)
 		}
+		if err := p.checkUnfitSubjects(); err != nil {
+			return err
+		}
 	}
 
 	for _, a := range p.Accounts {

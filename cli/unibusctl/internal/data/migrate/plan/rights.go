@@ -68,13 +68,13 @@ func (p *planner) convertPatterns(app *Program, old bus.SubjectPatterns, directi
 			continue
 		}
 
-		report(widenToFit(subject), "A grant cannot allow to %s %q, so that pattern is left out.", direction, pattern)
+		report(p.widen(subject), "A grant cannot allow to %s %q, so that pattern is left out.", direction, pattern)
 
 		// A pattern with a queue group also restricts. With the allow list "orders.>" and "orders.new workers", workers
 		// is the only queue group that may subscribe to orders.new. Dropping the second pattern would admit all groups.
 		// So deny them all instead, with "orders.new >", in which ">" stands for any group.
 		if queue != "" && direction == "subscribe" {
-			converted.Deny = append(converted.Deny, widenToFit(subject)+" >")
+			converted.Deny = append(converted.Deny, p.widen(subject)+" >")
 		}
 	}
 	if len(old.Allow) > 0 && len(converted.Allow) == 0 { // an empty list would allow everything
@@ -86,8 +86,8 @@ func (p *planner) convertPatterns(app *Program, old bus.SubjectPatterns, directi
 		pattern = normalizePattern(pattern)
 		if !fitsGrant(pattern, direction) {
 			subject, _, _ := strings.Cut(pattern, " ")
-			report(widenToFit(subject), "A grant cannot deny to %s %q, so it denies %s.", direction, pattern, widenToFit(subject))
-			pattern = widenToFit(subject)
+			report(p.widen(subject), "A grant cannot deny to %s %q, so it denies %s.", direction, pattern, p.widen(subject))
+			pattern = p.widen(subject)
 		}
 		converted.Deny = append(converted.Deny, pattern)
 	}

@@ -2,6 +2,7 @@ package plan
 
 import (
 	"slices"
+	"strings"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
@@ -11,10 +12,11 @@ import (
 // exports, and each import and mapping with the permissions of the account's users.
 
 const (
-	maxPatterns     = 400_000 // in the permissions of all users
-	maxPatternBytes = 8 << 20
-	maxRules        = 5_000 // exports, imports and destinations of mappings
-	maxComparisons  = 5_000_000
+	maxPatterns      = 400_000 // in the permissions of all users
+	maxPatternBytes  = 8 << 20
+	maxRules         = 5_000 // exports, imports and destinations of mappings
+	maxUnfitSubjects = 5_000 // different subjects that no grant can express
+	maxComparisons   = 5_000_000
 )
 
 // checkSize returns an error if the old installation is too large to plan.
@@ -27,6 +29,7 @@ func (p *planner) checkSize() error {
 				accountPatterns++
 				patternBytes += len(pattern)
 			}
+			comparisons += subscribeComparisons(u.Permissions.Subscribe)
 			if patterns+accountPatterns > maxPatterns || patternBytes > maxPatternBytes {
 				return sizeError("the users' permissions have more than the limit of %d subjects or %d MiB, "+
 					"counting shared permissions for each user", maxPatterns, maxPatternBytes>>20)
@@ -46,8 +49,36 @@ func (p *planner) checkSize() error {
 	case rules > maxRules:
 		return sizeError("the installation has %d exports, imports and mappings, but the limit is %d", rules, maxRules)
 	case comparisons > maxComparisons:
-		return sizeError("the imports and mappings would need %d comparisons with their accounts' users and permissions, but the limit is %d",
-			comparisons, maxComparisons)
+		return sizeError("the permissions, imports and mappings would need %d comparisons, but the limit is %d", comparisons, maxComparisons)
+	}
+	return nil
+}
+
+// subscribeComparisons returns the work of reportTrailingStars and reportStricterDenies for one user.
+func subscribeComparisons(subscribe bus.SubjectPatterns) int {
+	compared := len(subscribe.Deny)
+	for _, pattern := range subscribe.Allow {
+		if strings.Contains(pattern, "*") {
+			compared++
+		}
+	}
+	return compared * (len(subscribe.Allow) + len(subscribe.Deny))
+}
+
+// widen is widenToFit, which is slow, with a cache. Beyond maxUnfitSubjects it returns ">", and checkUnfitSubjects fails.
+func (p *planner) widen(subject string) string {
+	if len(p.widened) > maxUnfitSubjects {
+		return ">"
+	}
+	if p.widened[subject] == "" {
+		p.widened[subject] = widenToFit(subject)
+	}
+	return p.widened[subject]
+}
+
+func (p *planner) checkUnfitSubjects() error {
+	if len(p.widened) > maxUnfitSubjects {
+		return sizeError("the users' permissions have more than the limit of %d subjects that no grant can express", maxUnfitSubjects)
 	}
 	return nil
 }

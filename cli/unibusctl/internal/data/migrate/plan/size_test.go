@@ -23,6 +23,8 @@ func TestOversizedInstallationsAreRejected(t *testing.T) {
 	for _, c := range []planCase{
 		{"many default subjects", withDefault(numbered("s%d,", 201)), "limit of 400000 subjects"},
 		{"long default subject", withDefault(strings.Repeat("s", 5000)), "or 8 MiB"},
+		{"many wildcards", "authorization {users: [{user: u, permissions: {subscribe: [" + numbered("s%d.*,", 2300) + "]}}]}", "the limit is 5000000"},
+		{"many unfit subjects", "authorization {users: [{user: u, permissions: {publish: [" + numbered("s*%d,", maxUnfitSubjects+1) + "]}}]}", "limit of 5000 subjects"},
 		{"many exports", "accounts {a {exports: [" + numbered("{stream: s%d},", maxRules+1) + "]}}", "5001 exports, imports and mappings"},
 		{"mappings for many users", "accounts {a {" + users + ", mappings {" + numbered("s%d: t,", 2501) + "}}}", "the limit is 5000000"},
 	} {
