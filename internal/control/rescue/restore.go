@@ -117,6 +117,8 @@ func Restore(ctx context.Context, v *lease.View, store *change.Store, snap *Snap
 		return plan.report(), err
 	}
 
+	snap.users = nil // frees its memory for the View, which is about to get the same users
+
 	// Write the missing records.
 	if len(plan.writes[PartUsers]) > 0 {
 		defer announceRestore(v.Config().Conn)() // meanwhile, clients with unknown keys are disconnected instead of rejected
