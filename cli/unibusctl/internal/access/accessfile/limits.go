@@ -1,6 +1,7 @@
 package accessfile
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"regexp"
@@ -62,8 +63,12 @@ func checkTextLimits(text []byte) error {
 	marks := 0
 	for i, c := range text {
 		switch c {
-		case ':', ',', '?', '[', '{', '#', '&', '!':
+		case ',', '?', '[', '{', '#', '&', '!':
 			marks++
+		case ':':
+			if !endsWithFirstSetting(text[:i]) { // the brace has counted for that entry
+				marks++
+			}
 		case '-':
 			if startsListItem := i+1 == len(text) || text[i+1] <= ' ' || text[i+1] > '~'; startsListItem {
 				marks++
@@ -74,6 +79,12 @@ func checkTextLimits(text []byte) error {
 		return errTooManyValues
 	}
 	return nil
+}
+
+// endsWithFirstSetting reports whether text ends with an opening brace and the name of a setting, as in "{allow".
+func endsWithFirstSetting(text []byte) bool {
+	beforeName := bytes.TrimRight(text, "abcdefghijklmnopqrstuvwxyz_ ")
+	return bytes.HasSuffix(beforeName, []byte("{"))
 }
 
 // treeSize is the size of a YAML tree in which each alias counts as a copy of its anchor.

@@ -110,6 +110,15 @@ func TestMergeBuildsNoTreeUntilAMistakeIsLocated(t *testing.T) {
 	}
 }
 
+func TestManyUsersWithPatternsAreWithinTheLimits(t *testing.T) {
+	const n = 50_000
+	f, err := Parse(strings.NewReader("version: 3\nusers:\n" + repeatNumbered("  u%[1]d: {generate_key: true, machine: true}\n", n) +
+		"accounts:\n  shop:\n    users:\n" + repeatNumbered("      u%d: {publish: {allow: [a%d, b]}, subscribe: {allow: [c, d]}}\n", n)))
+	if err != nil || len(f.Users) != n {
+		t.Errorf("got %d users and %v", len(f.Users), err)
+	}
+}
+
 func FuzzParseAccessFile(f *testing.F) {
 	f.Add("version: 3\nusers: {ann: &a {role: admin}, bob: {<<: *a, machine: true}}\naccounts: {shop: {users: {ann: owner, bob: full}}}\n")
 	f.Add("version: 3\nrooms:\n  ops:\n    durable: true\n    members: {ann: owner}\n")
