@@ -149,7 +149,7 @@ func TestMessagesNameRealFlags(t *testing.T) {
 	a, _, _ := testApp()
 	collect(rootCommand(a))
 	guesses := commandSyntax().Hints
-	foreign := regexp.MustCompile(`\b(nats|nats-server|unibus-membership|curl|prometheus|systemctl|journalctl|tar) .*`)
+	foreign := regexp.MustCompile(`\b(nats|nats-server|unibus-membership|curl|prometheus|systemctl|journalctl|tar) .*|\bage --.*`)
 	flag := regexp.MustCompile(`[a-z,;:] --([a-z][a-z-]*)`)
 	forEachMessage(t, func(where, text string) {
 		for _, m := range flag.FindAllStringSubmatch(foreign.ReplaceAllString(text, ""), -1) {

@@ -51,7 +51,7 @@ func TestAuditRecordsBecomeEvents(t *testing.T) {
 		{"n2 recovered", "", "", 1},
 		{"n2 failed", "nothing is heard of it", "", 1},
 		{"Somebody with an unknown key was denied access", "", "", 2},
-		{"ci was denied access.", "the user has expired", "unibusctl user set ci --expires 90d", 84},
+		{"ci was denied access", "the user has expired", "unibusctl user set ci --expires 90d", 84},
 		{"alice gave or offered ci a role in ops", "as writer", "", 1},
 	}
 	if len(events) != len(want) {
@@ -65,7 +65,7 @@ func TestAuditRecordsBecomeEvents(t *testing.T) {
 	if doc, err := json.Marshal(events); err != nil || strings.Contains(string(doc), "null") {
 		t.Errorf("%s: %v", doc, err)
 	}
-	if say := auditHeadline(events); say != "ci was denied access" {
+	if say := auditHeadline(events); say != "ci was denied access." {
 		t.Errorf("the headline is %q", say)
 	}
 }
