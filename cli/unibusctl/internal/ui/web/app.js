@@ -244,6 +244,7 @@ function list() {
   if (find.value.trim()) found.append(el("li", {}, el("a", { href: "#/search", onclick: () => { jump.close(); search.seek(find.value.trim()); } }, el("bdi", {}, find.value), el("small", {}, "search everywhere"))));
 }
 find.oninput = list;
+let namesListed; // Enter waits for it, or quick typing would miss the name
 
 // -- Keys, which people who use speech input can switch off --
 
@@ -256,7 +257,7 @@ function step(by) {
   rows[i < 0 ? (by > 0 ? 0 : rows.length - 1) : Math.min(rows.length - 1, Math.max(0, i + by))]?.focus();
 }
 const acts = {
-  "/": () => { find.value = ""; named.load().then(() => document.activeElement === find && list()); list(); jump.showModal(); }, "?": () => help.showModal(),
+  "/": () => { find.value = ""; namesListed = named.load().then(() => document.activeElement === find && list()); list(); jump.showModal(); }, "?": () => help.showModal(),
   j: () => step(1), k: () => step(-1), w: () => $("#write")?.focus(), c: () => $("[data-copy]")?.click(),
 };
 document.addEventListener("keydown", e => {
@@ -267,7 +268,7 @@ document.addEventListener("keydown", e => {
     const stops = [find, ...$$("a", found)], i = stops.indexOf(document.activeElement) + (e.key === "ArrowDown" ? 1 : -1);
     e.preventDefault(); return stops[Math.max(0, Math.min(stops.length - 1, i))].focus();
   }
-  if (e.target === find && e.key === "Enter") { e.preventDefault(); return $("a", found)?.click(); }
+  if (e.target === find && e.key === "Enter") { e.preventDefault(); return namesListed.then(() => jump.open && $("a", found)?.click()); }
   if (typing || off.checked || $("dialog[open]")) return;
   if (may().includes(numbered[e.key - 1])) return location.assign("#/" + numbered[e.key - 1]);
   if (acts[e.key]) { e.preventDefault(); acts[e.key](); }
