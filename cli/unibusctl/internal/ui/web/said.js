@@ -50,8 +50,8 @@ export function begin() {
 }
 
 // Whoever is at the end stays there when an alert or a long draft takes space from the box.
-let follows;
-const sizes = new ResizeObserver(([{ target }]) => { if (follows) target.scrollTop = target.scrollHeight; seen(); });
+let follows, height;
+const sizes = new ResizeObserver(([{ target }]) => { height = target.clientHeight; if (follows) target.scrollTop = target.scrollHeight; seen(); });
 
 export function heard(s) {
   const box = $("#said");
@@ -67,6 +67,7 @@ export function heard(s) {
   }
   if (s.fresh) return fresh(box, s);
   let come = unknown(s.messages ?? []).filter(stays);
+  if (follows && box.clientHeight !== height) box.scrollTop = box.scrollHeight; // the observer hasn't seen the change yet
   const low = bottom(box), late = come.some(m => m.late), absent = document.hidden || late;
   if (late) { clearTimeout(settling); settling = setTimeout(() => { settling = 0; seen(); }, 500); }
   // Whoever answers here has seen enough. To take an alert, or to write elsewhere, says nothing of that.
