@@ -116,7 +116,7 @@ func (s *ownerSuite) checkInvitingColleague(t *testing.T) {
 	mistake := invite("shop-karol")
 	c.wantTexts("#grants tr:has([id^=withdraw-]) th", "shop-karol invite")
 	c.click("#grants [id^=withdraw-]")
-	c.see("stops working permanently")
+	c.see("Nobody can join with it any more")
 	c.confirm()
 	c.wantCount("#grants [id^=withdraw-]", 0)
 	if _, err := s.SDK(t, team.NewPerson(t, "shop-karol")).Enroll(t.Context(), mistake, ""); err == nil {
