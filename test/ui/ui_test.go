@@ -242,7 +242,8 @@ func (u *uiSuite) checkTemporaryMembership(t *testing.T) {
 	u.alicePage.Press("Enter")
 	u.alicePage.Wait(15*time.Second, "!document.querySelector('dialog[open]') && /carol\\s*writer until/.test(document.querySelector('#about').innerText)")
 	u.alicePage.WaitForText(time.Second, "carol is a member until")
-	u.alicePage.Click("#in-" + u.users["carol"].Key().NKey()) // changing the role keeps the expiry
+	u.alicePage.Click("#in-" + u.users["carol"].Key().NKey())                                        // changing the role keeps the expiry
+	u.alicePage.Wait(15*time.Second, "!!document.querySelector('#member-preview:not([aria-busy])')") // it moves the buttons
 	u.alicePage.Eval("document.querySelector('dialog [name=role]').value = 'reader'")
 	u.alicePage.Click("dialog .main")
 	u.alicePage.Wait(15*time.Second, "!document.querySelector('dialog[open]') && /carol\\s*reader until/.test(document.querySelector('#about').innerText)")
@@ -400,6 +401,7 @@ func (u *uiSuite) checkKeyboard(t *testing.T) {
 	p.Press("/")
 	p.Type("grafana")
 	p.Press("Enter")
+	p.Wait(10*time.Second, "!document.querySelector('dialog[open]') && document.querySelector('#person')?.innerText.includes('grafana')")
 	for _, act := range []struct{ button, says string }{{"#suspend", "grafana is suspended."}, {"#resume", "grafana is active again."}} {
 		p.Wait(10*time.Second, fmt.Sprintf("!!document.querySelector(%q)", act.button))
 		tabTo(t, p, act.button)
